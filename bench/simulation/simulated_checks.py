@@ -2,7 +2,8 @@
 
 It drives a node's `SitePlan`, queue and budget as `watcher`, `checker` and `observer` in
 `neuro.features.freshness` do. The sitemap lists every page without a query. It has no `lastmod` and
-never changes, and editors open no pages, so only the pages themselves can show an edit.
+never changes, and editors open no pages, so only the pages themselves can show an edit. The origin
+states no TTL, and every page outside the sitemap is assumed to be linked from a shared one.
 """
 
 from __future__ import annotations
@@ -18,13 +19,14 @@ from bench.simulation.simulated_cache import Fetch, SimulatedCache
 from neuro.abi.records import ExpiryDecision
 from neuro.config.sites.checks import ChecksConfig
 from neuro.engine.cache.change_rates import PAGE, CachedCopy
+from neuro.features.freshness.comparison.page_comparer import NUMBER_MEMORY_S
 from neuro.features.freshness.messages import Fetched, Outcome, View
 from neuro.features.freshness.rules.pages import PageAllowance, Pages
 from neuro.features.freshness.rules.plan import PROBE_KEY, SitePlan
 from neuro.features.freshness.sending.queue import Reason, RequestQueue
 from neuro.features.freshness.sending.queue import Request as QueuedRequest
 from neuro.features.freshness.sitemaps.sitemap import SEARCH_INTERVAL_S, Sitemap
-from tests.features.freshness.engine_model import Copy, Waiters, decide, is_outdated
+from tests.features.freshness.engine_model import Copy, decide, is_outdated
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
@@ -72,8 +74,8 @@ class CheckedCache(SimulatedCache):
         """Create an empty cache.
 
         Args:
-            has_hourly_text: Whether each page has a text such as "3 hours ago". The node sees it
-                as a number that changes, and a view of the old text does not count as outdated.
+            has_hourly_text: Whether each page has a counter that changes hourly. The node cannot
+                tell it from a price, but a view of the old number does not count as outdated.
         """
         super().__init__(traffic.objects, lifetimes_s, changes)
         self._now_s = self._resume_s = self._wake_s = now_s = traffic.requests[0].at_s
@@ -100,8 +102,7 @@ class CheckedCache(SimulatedCache):
         self.plan = SitePlan(pages, RequestQueue(self.origin_budget), now_s)
         self._hints_s = deque([*sorted(edit.at_s for edit in edits), inf])
         self._waiting_views: dict[int, list[View]] = {}
-        self._waiters = Waiters()
-        self._ticked: set[int] = set()
+        self._ticked_s: dict[int, float] = {}
         self._is_idle = False
         self._watcher = self._watch()
 
@@ -127,11 +128,9 @@ class CheckedCache(SimulatedCache):
         if not self._is_page(number) or request.has_session_cookie:
             return super()._serve_stale(stored, request)
         self._now_s = now_s
-        decision = self._decide(stored, now_s, is_for_crawler=request.is_bot)
+        decision = self._decide(stored, now_s)
         if decision == ExpiryDecision.BUDGET:
             return super()._serve_stale(stored, request)
-        if decision == ExpiryDecision.WAIT_IF_FEW:
-            return not self._waiters.try_begin(self._keys[number], now_s)
         if decision == ExpiryDecision.SERVE and number not in self._fetches:
             self._fetch(Fetch(number, is_background=True), now_s)
         return decision == ExpiryDecision.SERVE
@@ -139,14 +138,14 @@ class CheckedCache(SimulatedCache):
     def _may_serve_stale(self, stored: Stored, at_s: float) -> bool:
         decision = ExpiryDecision.BUDGET
         if self._is_page(stored.number):
-            decision = self._decide(stored, at_s, is_for_crawler=False)
+            decision = self._decide(stored, at_s)
         if decision == ExpiryDecision.BUDGET:
             return super()._may_serve_stale(stored, at_s)
         return decision == ExpiryDecision.SERVE
 
-    def _decide(self, stored: Stored, at_s: float, *, is_for_crawler: bool) -> ExpiryDecision:
+    def _decide(self, stored: Stored, at_s: float) -> ExpiryDecision:
         key = self._keys[stored.number]
-        copy = Copy(key, stored.cached.born_s, is_for_crawler=is_for_crawler)
+        copy = Copy(key, stored.cached.born_s)
         return decide(self._list_checked(key), copy, max(at_s, self._now_s))
 
     def _is_fresh(self, stored: Stored, now_s: float) -> bool:
@@ -158,7 +157,7 @@ class CheckedCache(SimulatedCache):
 
     def _list_checked(self, key: bytes) -> CheckedList:
         page = self.plan.pages.by_key.get(key)
-        return self.plan.list_checked([page] if page else [], allows_all_stale=True)
+        return self.plan.list_checked([page] if page else [])
 
     def _is_page(self, number: int) -> bool:
         return self._objects[number].kind == PAGE
@@ -192,15 +191,17 @@ class CheckedCache(SimulatedCache):
         outcome = Outcome.CHANGED if is_changed else Outcome.UNCHANGED
         fetched = self._describe_copy(number, Outcome.STORED if old is None else outcome, old)
         fetched = fetched._replace(is_edited=is_changed and not is_tick)
+        has_counter = now_s < self._ticked_s.get(number, -inf) + NUMBER_MEMORY_S
         if is_changed and is_tick:
-            fetched = fetched._replace(is_recurring=number in self._ticked)
-            self._ticked.add(number)
+            fetched = fetched._replace(is_recurring=has_counter, is_ttl_final=True)
+            self._ticked_s[number] = now_s
+        elif old is not None:
+            fetched = fetched._replace(is_ttl_final=has_counter)
         if isinstance(fetch, _Check) and fetch.request is not None:
             self.origin_budget.charge(duration_s)
             self.plan.record_check(fetch.request, fetched, now_s - duration_s, duration_s, now_s)
         else:
             self.plan.record_client_fetch(fetched, now_s - duration_s, now_s)
-        self._waiters.end(self._keys[number])
         for view in self._waiting_views.pop(number, ()):
             self.plan.record_view(view, now_s)
         self._notify(now_s)

@@ -932,7 +932,7 @@ def is_outdated(engine: Engine, key: bytes | str) -> bool | None:
 
 
 def decide_on_expired(engine: Engine, key: bytes | str, at_s: int) -> ExpiryDecision | None:
-    """Return how a person's request for the response with this key would be decided, if it had
+    """Return how a client's request for the response with this key would be decided, if it had
     expired at the Unix time `at_s`.
 
     Calls `decide_on_expired` in zig/src/interface/engine_functions.zig.

@@ -94,8 +94,6 @@ class CheckedPageFlag:
     IS_TTL_KNOWN: Final = 1
     IS_TTL_FINAL: Final = 2
     IS_STABLE: Final = 4
-    IS_SWEPT: Final = 8
-    IS_QUEUED: Final = 16
     IS_VARIANT_KNOWN: Final = 32
 
 

@@ -7,4 +7,4 @@ from __future__ import annotations
 
 from typing import Final
 
-INTERFACE_DIGEST: Final = 0x25AD7F4B54881E74
+INTERFACE_DIGEST: Final = 0x56A882ABF214B5BC

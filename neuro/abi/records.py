@@ -873,7 +873,7 @@ class Reason(StrEnum):
     SOFT_PURGED = "soft-purged"
     STALE_BY_BUDGET = "stale-by-budget"
     STALE_CHECKED = "stale-checked"
-    STALE_OUTDATED = "stale-outdated"
+    FILE_REMOVED = "file-removed"
     UNKEYED_HEADER = "unkeyed-header"
     CLIENT_HEADERS = "client-headers"
     CLIENT_PRECONDITION = "client-precondition"
@@ -1619,7 +1619,7 @@ class CheckedCutoffs(NamedTuple):
     files_cutoff_ms: int
     age_s_max: int
     is_ttl_mostly_final: bool
-    serves_crawlers: bool
+    is_change_applied: bool
 
 
 class CheckedUpdate(NamedTuple):
@@ -1627,6 +1627,8 @@ class CheckedUpdate(NamedTuple):
 
     sent_ms: int
     list: CheckedCutoffs
+    site_wide_cutoff_ms: int
+    settings_cutoff_ms: int
     pages: bytes | str
     is_partial: bool
 
@@ -1636,5 +1638,4 @@ class ExpiryDecision(StrEnum):
 
     SERVE = "serve"
     WAIT = "wait"
-    WAIT_IF_FEW = "wait-if-few"
     BUDGET = "budget"

@@ -95,6 +95,8 @@ OPENED: Final = Topic[PageView, None]("opened", read_page_view)
 
 FIRST_VIEW: Final = Topic[PageView, None]("first-view", read_page_view)
 
+FILE_REMOVED: Final = Topic[None, None]("file-removed", lambda value: value)
+
 SPECULATION_RULES: Final = Topic[RulesRequest, RuleFile]("speculation-rules", read_rules_request)
 
 ADVICE_SAMPLE: Final = Topic[AdviceSample, None]("advice-sample", read_advice_sample)

@@ -37,14 +37,26 @@ class CheckedList(NamedTuple):
     """An older copy of one of the pages counts as unchecked, so the staleness budget decides."""
     is_ttl_mostly_final: bool = False
     """The default for `is_ttl_final` of the pages."""
-    serves_crawlers: bool = False
-    """Whether crawlers get the other pages of the site at any age."""
+    is_change_applied: bool = False
+    """Whether no page from before the site's last change can be served any more."""
     pages: bytes = b""
     """The results of `encode_page`, in any order."""
     is_partial: bool = False
     """Whether the sitemap has more pages than the list can hold."""
     rules_digest: int = 0
     """Identifies the site's rules that the list has applied. The engine does not get it."""
+
+
+class NodeCutoffs(NamedTuple):
+    """The cutoffs of a site that each node adds to the watcher's list."""
+
+    site_wide_ms: int = 0
+    """Older copies of all pages are outdated, so they no longer need any removed file."""
+    settings_ms: int = 0
+    """Older copies of any kind were fetched under other settings, and are outdated."""
+
+
+_NO_CUTOFFS: Final = NodeCutoffs()
 
 
 def to_ms(time_s: float) -> int:
@@ -67,8 +79,6 @@ def encode_page(
     variant: int | None,
     is_ttl_final: bool | None,
     is_stable: bool,
-    is_swept: bool,
-    is_queued: bool,
 ) -> bytes:
     """Encode a page of a `CheckedList`.
 
@@ -78,16 +88,12 @@ def encode_page(
         variant: The `hash_variant` of the variant that is checked, or None before the first check.
             The site's cutoff applies only to the other variants.
         is_ttl_final: Whether it is never served after its TTL, or None if that is not known.
-        is_stable: Otherwise it changes by itself, and a TTL that the origin has set applies.
-        is_swept: Whether sweeps check it. Otherwise crawlers get it even if it is outdated.
-        is_queued: Whether a check will replace its outdated copies.
+        is_stable: Otherwise it changes by itself, and the checks do not extend its TTL.
     """
     flags = {
         CheckedPageFlag.IS_TTL_KNOWN: is_ttl_final is not None,
         CheckedPageFlag.IS_TTL_FINAL: is_ttl_final,
         CheckedPageFlag.IS_STABLE: is_stable,
-        CheckedPageFlag.IS_SWEPT: is_swept,
-        CheckedPageFlag.IS_QUEUED: is_queued,
         CheckedPageFlag.IS_VARIANT_KNOWN: variant is not None,
     }
     bits = sum(flag for flag, is_set in flags.items() if is_set)
@@ -100,7 +106,9 @@ class CheckedPages:
     def __init__(self, engine: Engine) -> None:
         self._engine = engine
 
-    def set_list(self, site_id: int, checked: CheckedList, now_ms: int) -> None:
+    def set_list(
+        self, site_id: int, checked: CheckedList, now_ms: int, own: NodeCutoffs = _NO_CUTOFFS
+    ) -> None:
         """Replace the list of a site. `now_ms` is the present time of its watcher."""
         cutoffs = CheckedCutoffs(
             checked_until_ms=checked.checked_until_ms,
@@ -108,9 +116,11 @@ class CheckedPages:
             files_cutoff_ms=checked.files_cutoff_ms,
             age_s_max=checked.age_s_max,
             is_ttl_mostly_final=checked.is_ttl_mostly_final,
-            serves_crawlers=checked.serves_crawlers,
+            is_change_applied=checked.is_change_applied,
         )
-        update = CheckedUpdate(now_ms, cutoffs, checked.pages, checked.is_partial)
+        update = CheckedUpdate(
+            now_ms, cutoffs, own.site_wide_ms, own.settings_ms, checked.pages, checked.is_partial
+        )
         try:
             calls.set_checked_pages(self._engine, site_id, update)
         except TypeError:  # A peer has sent a time that is out of range.
@@ -125,7 +135,7 @@ class CheckedPages:
         return bool(calls.is_outdated(self._engine, key))
 
     def decide(self, key: bytes, at_s: float) -> ExpiryDecision:
-        """Return the decision for a person who requests an expired response at a Unix time."""
+        """Return the decision for a client that requests an expired response at a Unix time."""
         return calls.decide_on_expired(self._engine, key, int(at_s)) or ExpiryDecision.WAIT
 
     def count_served(self) -> int:

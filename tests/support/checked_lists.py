@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 
 def publish_list(edge: Edge, *paths: bytes, is_partial: bool = False) -> None:
     """Give the engine the pages that the site's background checks request."""
-    flags = {"is_ttl_final": False, "is_stable": True, "is_swept": True, "is_queued": False}
+    flags = {"is_ttl_final": False, "is_stable": True}
     pages = (
         encode_page(hash_key(SITE_KEY + path), cutoff_ms=0, variant=None, **flags) for path in paths
     )

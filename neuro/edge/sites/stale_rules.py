@@ -35,12 +35,6 @@ class StaleRules:
         is_unconditional = not rules or rules[0] == StaleRule(outdated_max=rules[0].outdated_max)
         self._conditions = None if is_unconditional else ConditionList(rules, PathMode.BROAD)
 
-    @property
-    def allows_all(self) -> bool:
-        """Whether every response may be served after its TTL."""
-        reachable = self.limits[:1] if self._conditions is None else self.limits
-        return all(one_in for _, one_in in reachable)
-
     def allows(self, key: bytes) -> bool:
         """Whether the response with this key may be served after its TTL."""
         index = self.find_index(key)

@@ -115,16 +115,16 @@ _REUSE: Final = (
         "served after its TTL, because background checks watch the site and have checked this page",
     ),
     Rule(
-        "stale-outdated",
-        "RFC 9111 section 4.2.4",
-        "served although the page has changed, because other clients already wait for the origin; "
-        "a background check will replace it",
+        "file-removed",
+        "site.checks",
+        "served although the origin has removed the file, because cached pages may still refer to "
+        "it; it disappears shortly after those pages",
     ),
     Rule(
         "site-changed",
         "site.checks",
-        "the response was cached before the site's last save or change, so it is revalidated "
-        "within its TTL, and served if the origin fails",
+        "the response was cached before the last save, or change of the site or its settings, so "
+        "it is revalidated within its TTL, and served only if the origin is unreachable",
     ),
     Rule(
         "range-past-end",

@@ -11,7 +11,8 @@ the checks. A site with `[site.checks]` follows five rules:
    logged-in users open, and start a sweep (rule 4).
 3. **Evidence** (`plan`). If the sitemap or a page that it lists has changed, or if the probe gets
    new `validators`, check the pages with new sitemap entries and start a sweep. Differences such as
-   a nonce start no sweep, but any different byte replaces the page's cached copies.
+   a nonce start no sweep, but any different byte replaces the page's cached copies. A page's
+   headers count too.
 4. **Sweep** (`sweeps`). Check the sitemap's pages, the most visited first. Mark everything else as
    outdated by advancing the site's `cutoffs`, the times before which a cached copy must be
    revalidated. Repeat that after 30 s. If the checks show a `site_wide` change, such as a new menu,
@@ -19,8 +20,10 @@ the checks. A site with `[site.checks]` follows five rules:
    have separate `accounts` of origin time for their sweeps. Apart from sweeps, each of the `pages`
    is checked at its own interval.
 5. **Serve** (`plan`). Revalidate a copy from before its cutoff, whatever its TTL. While the last
-   probe is recent, serve any other copy of a checked page at once, even after its TTL. The watcher
-   sends its list of pages and its cutoffs to each node, and the engine then decides by itself.
+   probe is recent, serve any other copy of a checked page at once, even after a TTL that a rule has
+   supplied. The origin's own TTL is never extended. Keep serving a file that the origin has removed
+   until all pages are outdated. The watcher sends its list of pages and its cutoffs to each node,
+   and the engine then decides by itself.
 
 The parts are:
 
@@ -31,8 +34,9 @@ The parts are:
   fetches into `messages`. `relay` carries those to the watcher, and carries the watcher's orders to
   remove old copies and its list for `serving` to the other nodes. Each node keeps the `histories`
   of its sites, so that cutoffs survive a failover and a restart.
+- `settings_changes` makes a site's copies outdated if its settings change, also without checks.
 - `sitemaps` reads the pages that a site lists.
-- `comparison` decides whether a page with different bytes has really been edited.
+- `comparison` decides whether a page with different bytes or headers has really been edited.
 - `sending` sends all background requests, including prefetches. They wait in their site's `queue`,
   are charged to its `budget` of origin time, and `pause` while its origin fails. The sites of one
   origin share its rate limit (`pace`) and its limit on concurrent prefetches (`origin_load`).

@@ -23,6 +23,7 @@ from neuro.features.freshness.page_views import PageViewCounter
 from neuro.features.freshness.sending.pause import is_rejection
 from neuro.features.freshness.sending.queue import Reason
 from neuro.features.freshness.sending.sender import Sender
+from neuro.features.freshness.settings_changes import SettingsChanges
 from neuro.features.freshness.status import NodePageViews, sum_by_site
 from neuro.features.freshness.stored_copies import has_copy
 from neuro.features.freshness.watching.site_report import describe_site
@@ -44,8 +45,9 @@ if TYPE_CHECKING:
     from neuro.config import Config
     from neuro.edge.service import EdgeService
     from neuro.edge.sites.site import Site
+    from neuro.edge.sites.site_table import SiteTable
     from neuro.engine.background_fetches import FetchResult
-    from neuro.engine.settings import SiteSettings
+    from neuro.engine.settings import EdgeSettings, SiteSettings
     from neuro.features.freshness.comparison.fetch_results import FetchedObject
     from neuro.features.freshness.status import SitePageViews
     from neuro.features.freshness.watching.watchers import Purges
@@ -114,6 +116,9 @@ class FreshnessFeature(Feature):
             rates=self.rates,
             checked=self._checked,
         )
+        self._settings_changes = SettingsChanges(
+            edge.data_dir, edge.clock, self.watchers.lists.set_settings_cutoff
+        )
         self._page_views = PageViewCounter(
             slab, edge.access, edge.get_sites, edge.displayed_prefetches
         )
@@ -126,7 +131,7 @@ class FreshnessFeature(Feature):
         ]
 
     async def _lifespan(self) -> AsyncIterator[None]:
-        async with self.parser, self.comparer, self.sender, self.watchers:
+        async with self.parser, self.comparer, self.sender, self.watchers, self._settings_changes:
             with self._calls.offer(READ_PAGE_VIEWS, self._read_page_views):
                 yield
 
@@ -134,6 +139,10 @@ class FreshnessFeature(Feature):
         return lambda: self.sender.set_limits(BackgroundLimits.from_policy(config.policy))
 
     # ------------------------------------------------------------------ sites
+
+    def install_sites(self, settings: EdgeSettings, _table: SiteTable, /) -> None:
+        if not settings.lacks_revision:  # Otherwise, the sites are not known yet.
+            self._settings_changes.set_sites(settings.sites)
 
     def open_site(self, _settings: SiteSettings, site: Site, /) -> Site:
         return replace(site, has_checks=site.rules.config.has_checks)
@@ -291,16 +300,15 @@ class FreshnessFeature(Feature):
         others = f" and {len(failed) - 1:,} more" if len(failed) > 1 else ""
         cause = f"responds with status {status}" if status else "does not respond"
         fix = "to show a maintenance page, purge the site"
+        effect = "changes are not found and visitors may get the cached pages"
         if is_rejection(status):
             cause = f"refuses the background checks with status {status}"
+            effect = "changes are not found and pages are cached only for their TTL"
             fix = (
-                f"allow the user agent `neurocache` and the address {CHECK_ADDRESS} there, or "
-                "lower `checks.requests_per_s_max`; if the site is now private, purge it"
+                "unless the site is now private, allow the user agent `neurocache` and the "
+                f"address {CHECK_ADDRESS} there, or lower `checks.requests_per_s_max`"
             )
-        text = (
-            f"the origin of site {title}{others} {cause}, so changes are not found and visitors "
-            f"get the cached pages; {fix}"
-        )
+        text = f"the origin of site {title}{others} {cause}, so {effect}; {fix}"
         return make_alerts("traffic", [("warning", text, "neurocache ctl site status")])
 
     def count_savings(self) -> dict[str, int]:

@@ -47,7 +47,7 @@ class History(NamedTuple):
 
 
 class Hint(NamedTuple):
-    """A report that a site may have been edited, for example because the origin has accepted a
+    """A report that a site may have been edited, for example because the origin has received a
     logged-in user's POST. It makes the background checks of the site's pages start sooner.
     """
 
@@ -154,7 +154,7 @@ class Fetched(NamedTuple):
     for each. They show which pages a purge by tag has removed.
     """
     digest: int = 0
-    """A checksum of the fetched page's body, or 0 if it is unknown."""
+    """A checksum of the fetched page's body and lasting headers, or 0 if it is unknown."""
     variant: int = 0
     """A checksum (`hash_variant`) that identifies the `Vary` variant that was fetched. The gzip and
     brotli copies of a page are different variants.
@@ -169,7 +169,13 @@ class Fetched(NamedTuple):
     has_ignored_difference: bool = False
     needs_second_rendering: bool = False
     has_new_assets: bool = False
-    has_varying_urls: bool | None = None
+    """Whether the page refers to other scripts or stylesheets than before. With the outcome
+    `UNUSABLE`, the report is about a file that pages may refer to, and that the origin has removed.
+    """
+    is_ttl_final: bool | None = None
+    """Whether the page has content that the checks cannot keep current, such as a signed link or a
+    changing number. None if the page was not compared with a previous version.
+    """
     redirect: bytes = b""
     """The cache key of the URL to which the page redirects. Empty unless that URL is on the same
     site.
@@ -219,7 +225,7 @@ class Check(NamedTuple):
     only_if_missing: bool
     step: Step = Step.FIRST
     digest: int = 0
-    """The checksum of the page's body at its previous check, or 0. If the fetched body has a
+    """The checksum of the page at its previous check, or 0. If the fetched response has a
     different one, the page's other cached variants are removed, because they are probably outdated.
     """
 
@@ -235,8 +241,8 @@ class Order(NamedTuple):
     new version. 0 if all nodes get it.
     """
     digest: int = 0
-    """The checksum of the page's new body. Cached copies with this checksum are already current, so
-    they are not removed.
+    """The checksum of the page's new version. Cached copies with this checksum are already current,
+    so they are not removed.
     """
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import re
 from http import HTTPStatus
 from typing import TYPE_CHECKING, Final, NamedTuple
 from zlib import crc32
@@ -21,6 +22,12 @@ if TYPE_CHECKING:
     from neuro.native import Object, Slab
 
 _TEXT_TYPES: Final = (b"json", b"xml", b"text/")
+_VOLATILE_HEADERS: Final = re.compile(
+    rb"date|age|expires|etag|last-modified|content-(length|encoding|md5)|(content-|repr-)?digest"
+    rb"|set-cookie|via|server-timing|cache-status|x-cache(-hits|-status)?|x-served-by|x-varnish"
+    rb"|x-runtime|x-timer|x-response-time|cf-ray|traceparent|.*(request|trace|correlation)-?id"
+)
+"""The names of the headers that describe one transfer of a page, and not the page."""
 
 
 class Copy(NamedTuple):
@@ -71,13 +78,25 @@ def has_copy(slab: Slab, primary: bytes) -> bool:
 
 
 def read_digest(slab: Slab, handle: int) -> int:
-    """Return a checksum of a cached response's body. Returns 0 if the response is gone or
-    incomplete, is too large, or would have to be read from the disk.
+    """Return a checksum of a cached response's body and lasting headers. Returns 0 if the response
+    is gone or incomplete, is too large, or would have to be read from the disk.
     """
     if (pinned := slab.pin(handle)) is None:
         return 0
     try:
         return _compute_digest(pinned)
+    finally:
+        pinned.release()
+
+
+def read_lasting_headers(slab: Slab, handle: int) -> dict[bytes, bytes]:
+    """Return a cached response's headers by lowercase name, except those that are known to differ
+    without a change of the page, such as `Date`. The result is empty if the response is gone.
+    """
+    if (pinned := slab.pin(handle)) is None:
+        return {}
+    try:
+        return _parse_lasting_headers(pinned.headers)
     finally:
         pinned.release()
 
@@ -114,7 +133,7 @@ def remove_other_variants(slab: Slab, handle: int) -> None:
 
 
 def remove_other_copies(slab: Slab, primary: bytes, digest: int) -> None:
-    """Remove all cached variants of a URL, except those whose body has the checksum `digest` and is
+    """Remove all cached variants of a URL, except those that have the checksum `digest` and are
     therefore already current. With a `digest` of 0, all are removed.
     """
     for key in [with_implicit_vary(primary), *_list_variants(slab, primary), primary]:
@@ -129,7 +148,19 @@ def _compute_digest(pinned: Object) -> int:
     size_bytes = pinned.body_length
     if size_bytes is None or size_bytes > PAGE_BYTES_MAX or not is_resident(pinned, 0, size_bytes):
         return 0
-    return crc32(pinned.read(), pinned.status) or 1
+    headers = sorted(_parse_lasting_headers(pinned.headers).items())
+    head = b"".join(b"%b: %b\n" % each for each in headers)
+    return crc32(pinned.read(), crc32(head, pinned.status)) or 1
+
+
+def _parse_lasting_headers(header_lines: bytes) -> dict[bytes, bytes]:
+    values: dict[bytes, bytes] = {}
+    for line in header_lines.splitlines():
+        name, _, value = line.partition(b":")
+        name = name.lower()
+        if not _VOLATILE_HEADERS.fullmatch(name):
+            values[name] = values.get(name, b"") + value
+    return values
 
 
 def _describe(pinned: Object) -> Copy | None:

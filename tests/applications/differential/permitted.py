@@ -80,7 +80,7 @@ def cached_responses(difference: Difference, exchange: Exchange) -> bool:
 def is_permitted_check(received: Received) -> bool:
     """Whether "Cached responses" describes a request that no client has sent, such as a probe.
 
-    That section also permits `stale-checked` and `stale-outdated`, which need no rule: a purge or
+    That section also permits `stale-checked` and `file-removed`, which need no rule: a purge or
     a write follows each change in this test, and no page may be outdated after those.
     """
     address = received.headers.get("x-forwarded-for", CHECK_ADDRESS)

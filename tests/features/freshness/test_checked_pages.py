@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
+from neuro.abi import topics
 from neuro.abi.records import ExpiryDecision
 from neuro.cluster.metadata.control_plane_interfaces import hash_key
 from neuro.config.sites.checks import ChecksConfig
@@ -22,6 +23,7 @@ from neuro.engine.cache.purge_rule import parse_selector
 from neuro.engine.checked_pages import (
     CheckedList,
     CheckedPages,
+    NodeCutoffs,
     encode_page,
     hash_variant,
     to_ms,
@@ -30,7 +32,7 @@ from neuro.engine.explain_query import parse_explain_query
 from neuro.features.freshness.messages import History
 from neuro.features.freshness.watching.serving import Lists
 from tests.features.freshness.checked_edge import BASE, PAGE, run_checked_edge
-from tests.features.freshness.engine_model import WAITING_MAX, Copy, decide, is_outdated
+from tests.features.freshness.engine_model import Copy, decide, is_outdated
 from tests.support.edge import run_edge, site_rules
 from tests.support.peer_cluster import run_cluster
 from tests.support.waiting import wait_for
@@ -42,7 +44,7 @@ if TYPE_CHECKING:
     from tests.support.edge import Edge
 from tests.support.scripted_origin import OriginRequest, ScriptedOrigin
 
-EXPIRED = (*PAGE, b"Age: 700", b"Last-Modified: Thu, 01 Jan 2015 00:00:00 GMT")
+EXPIRED = (PAGE[0], b"Age: 700", b"Last-Modified: Thu, 01 Jan 2015 00:00:00 GMT")
 PERSON, CRAWLER = b"User-Agent: Mozilla/5.0", b"User-Agent: Googlebot"
 NOW_S = 10**6
 """The watcher's clock, which differs from the node's."""
@@ -54,16 +56,24 @@ HOUR_MS = 3_600_000
 
 @contextlib.asynccontextmanager
 async def run_site(origin: ScriptedOrigin) -> AsyncIterator[CheckedEdge]:
-    """Run a site without a budget, whose lists only the test sets. `/rule*` has a rule's TTL."""
-    ttl = (TtlRule(path=("/rule*",), ttl_ms=600_000, mode="force"),)
+    """Run a site without a budget, whose lists only the test sets.
+
+    A rule supplies a TTL of 600 s if the origin states none. Two others set it by path.
+    """
+    ttl = (
+        TtlRule(path=("/rule*",), ttl_ms=600_000, mode="override"),
+        TtlRule(path=("/capped",), ttl_ms=600_000, mode="cap"),
+        TtlRule(ttl_ms=600_000),
+    )
     async with run_checked_edge(origin.url, ttl=ttl) as edge:
         edge.service.freshness.watchers.relay.publish = lambda *_: None  # type: ignore[method-assign]
         yield edge
 
 
-def publish(edge: Edge, checked: CheckedList) -> None:
+def publish(edge: Edge, checked: CheckedList, **own_ms: int) -> None:
     [title] = edge.service.sites.titles
-    CheckedPages(edge.service.engine).set_list(edge.service.sites.find_id(title), checked, NOW_MS)
+    site_id = edge.service.sites.find_id(title)
+    CheckedPages(edge.service.engine).set_list(site_id, checked, NOW_MS, NodeCutoffs(**own_ms))
 
 
 async def wait_for_next_second() -> None:
@@ -87,12 +97,10 @@ def list_pages(*paths: bytes, is_outdated: bool = False, variant: int | None = N
             variant=variant,
             is_ttl_final=False,
             is_stable=True,
-            is_swept=True,
-            is_queued=is_outdated,
         )
         for path in paths
     )
-    return CheckedList(NOW_MS + HOUR_MS, 0, 0, PAGE_AGE_S_MAX, False, True, b"".join(pages))
+    return CheckedList(NOW_MS + HOUR_MS, 0, 0, PAGE_AGE_S_MAX, False, False, b"".join(pages))
 
 
 @pytest.mark.parametrize(
@@ -120,12 +128,33 @@ async def test_checked_page_is_served_and_revalidated_without_a_query(
         assert edge.service.freshness.count_savings()["checks_avoided"] == 1
 
 
-async def test_only_two_clients_wait_for_outdated_pages(origin: ScriptedOrigin) -> None:
-    paths = [b"/%d" % number for number in range(WAITING_MAX + 1)]
-    *awaited, last = paths
+@pytest.mark.parametrize(
+    ("path", "lines"),
+    [
+        (b"/a", [b"Cache-Control: max-age=600"]),
+        (b"/a", [b"CDN-Cache-Control: max-age=600"]),
+        (b"/a", [b"Expires: " + formatdate(time.time() + 600, usegmt=True).encode()]),
+        (b"/capped", [b"Cache-Control: max-age=650"]),
+    ],
+)
+@pytest.mark.parametrize("client", [PERSON, CRAWLER])
+async def test_checks_do_not_extend_the_origins_ttl(
+    origin: ScriptedOrigin, path: bytes, lines: list[bytes], client: bytes
+) -> None:
+    origin.gives(path, b"old", *EXPIRED, *lines)
+    async with run_site(origin) as edge:
+        await edge.compare(path)
+        publish(edge, list_pages(path))
+        origin.gives(path, b"new", *PAGE)
+        assert (await edge.get(path, client)).body == b"new"
+
+
+@pytest.mark.parametrize("is_listed", [False, True])
+async def test_all_clients_wait_for_outdated_pages(origin: ScriptedOrigin, is_listed: bool) -> None:
+    clients = {b"/%d" % number: (PERSON, CRAWLER)[number % 2] for number in range(8)}
     is_released = asyncio.Event()
     async with run_site(origin) as edge:
-        for path in paths:
+        for path in clients:
             origin.gives(path, b"old", *EXPIRED)
             await edge.compare(path)
 
@@ -134,18 +163,11 @@ async def test_only_two_clients_wait_for_outdated_pages(origin: ScriptedOrigin) 
                 await is_released.wait()
                 await request.respond(b"new", *PAGE)
 
-        await wait_for_next_second()
-        publish(edge, list_pages(*paths, is_outdated=True))
-        waiting = asyncio.gather(*(edge.get(path) for path in awaited))
-        await wait_for(lambda: all(origin.counts[path] == 2 for path in awaited))
-        reply = await edge.get(last)
-        assert reply.body == b"old" and b"detail=stale-outdated" in reply.cache_status
+        await change_site(edge, list_pages(*(clients if is_listed else ()), is_outdated=True))
+        waiting = asyncio.gather(*(edge.get(*each) for each in clients.items()))
+        await wait_for(lambda: waiting.done() or {origin.counts[each] for each in clients} == {2})
         is_released.set()
-        assert [each.body for each in await waiting] == [b"new"] * WAITING_MAX
-        for _ in awaited:
-            await edge.next_fetched()
-        assert origin.counts[last] == 1
-        assert (await edge.get(last)).body == b"new"
+        assert {each.body for each in await waiting} == {b"new"}
 
 
 async def test_list_that_has_applied_other_rules_is_ignored(origin: ScriptedOrigin) -> None:
@@ -288,14 +310,104 @@ async def test_node_rejects_the_outdated_copy_of_a_peer_that_lacks_the_cutoff(
         assert (await other.edge.get(b"/a.css")).body == b"new"
 
 
-async def test_outdated_file_is_served_if_the_origin_fails(origin: ScriptedOrigin) -> None:
-    origin.gives(b"/a.css", b"old", *FILE)
+@pytest.mark.parametrize(
+    ("status", "is_served"), [(None, True), (502, True), (504, True), (500, False), (503, False)]
+)
+async def test_outdated_copy_is_served_only_if_the_origin_is_unreachable(
+    origin: ScriptedOrigin, status: int | None, is_served: bool
+) -> None:
+    origin.gives(b"/a", b"old", PAGE[0], b"Cache-Control: max-age=600, stale-if-error=600")
     async with run_site(origin) as edge:
-        await edge.get(b"/a.css")
+        await edge.get(b"/a")
         await change_site(edge, list_pages())
-        origin.gives(b"/a.css", b"", status=b"503 Service Unavailable")
-        assert (await edge.get(b"/a.css")).body == b"old"
-        assert origin.counts[b"/a.css"] > 1
+
+        @origin.on(b"/a")
+        async def respond(request: OriginRequest) -> None:
+            if status is None:
+                request.cut()
+            else:
+                await request.respond(b"error", status=b"%d Error" % status)
+
+        assert (await edge.get(b"/a")).body == (b"old" if is_served else b"error")
+        assert origin.counts[b"/a"] > 1
+
+
+REMOVALS = [(b"404 Not Found", PAGE), (b"410 Gone", ()), (b"200 OK", PAGE)]
+"""The last one is the page of a single-page application."""
+
+
+async def remove_file(
+    edge: CheckedEdge,
+    origin: ScriptedOrigin,
+    *lines: bytes,
+    page: tuple[bytes, ...] = PAGE[:1],
+    removal: tuple[bytes, tuple[bytes, ...]] = REMOVALS[0],
+) -> list[object]:
+    """Cache a page and `/file`, and remove the file. Returns the reports of removed files."""
+    reports: list[object] = []
+    edge.service.queries.register(topics.FILE_REMOVED, reports.append)
+    publish(edge, list_pages(b"/a"))
+    origin.gives(b"/a", b"page", *page)
+    await edge.compare(b"/a")
+    origin.gives(b"/file", b"old", b'ETag: "1"', *lines)
+    await edge.get(b"/file")
+    origin.gives(b"/file", b"gone", *removal[1], status=removal[0])
+    return reports
+
+
+@pytest.mark.parametrize("removal", REMOVALS)
+@pytest.mark.parametrize("media_type", [b"text/css", b"font/woff2", b"image/png"])
+async def test_removed_file_is_served_and_reported_once(
+    origin: ScriptedOrigin, removal: tuple[bytes, tuple[bytes, ...]], media_type: bytes
+) -> None:
+    async with run_site(origin) as edge:
+        lines = b"Content-Type: " + media_type, b"Cache-Control: max-age=10", b"Age: 20"
+        reports = await remove_file(edge, origin, *lines, removal=removal)
+        for _ in range(2):
+            reply = await edge.get(b"/file")
+            assert reply.body == b"old" and b"detail=file-removed" in reply.cache_status
+        await wait_for(lambda: reports)
+        assert len(reports) == 1
+
+
+async def test_purge_removes_a_file_that_pages_may_need(origin: ScriptedOrigin) -> None:
+    async with run_site(origin) as edge:
+        await remove_file(edge, origin, *FILE[:2])
+        await change_site(edge, list_pages(b"/a"))
+        assert (await edge.get(b"/file")).body == b"old"
+        await edge.service.purger.purge([parse_selector("all", "")], is_soft=True, actor="test")
+        assert (await edge.get(b"/file")).status == 404
+
+
+@pytest.mark.parametrize("case", ["short pages", "must-revalidate", "applied", "private", "json"])
+async def test_removed_file_is_gone_at_once(origin: ScriptedOrigin, case: str) -> None:
+    media_type = b"application/json" if case == "json" else b"image/png"
+    directives = b"max-age=10, must-revalidate" if case == "must-revalidate" else b"max-age=10"
+    async with run_site(origin) as edge:
+        await remove_file(
+            edge,
+            origin,
+            *(b"Content-Type: " + media_type, b"Cache-Control: " + directives, b"Age: 20"),
+            page=(PAGE[0], b"Cache-Control: max-age=10") if case == "short pages" else PAGE,
+            removal=(b"403 Forbidden", ()) if case == "private" else REMOVALS[0],
+        )
+        if case == "applied":
+            await change_site(edge, list_pages(b"/a")._replace(is_change_applied=True))
+        assert (await edge.get(b"/file")).body == b"gone"
+
+
+async def test_cutoff_for_the_settings_applies_to_checked_pages_and_immutable_files(
+    origin: ScriptedOrigin,
+) -> None:
+    responses = {b"/a": PAGE, b"/a.css": (FILE[0], b"Cache-Control: max-age=600, immutable")}
+    async with run_site(origin) as edge:
+        for path, lines in responses.items():
+            origin.gives(path, b"old", *lines)
+            await edge.get(path)
+            origin.gives(path, b"new", *lines)
+        await wait_for_next_second()
+        publish(edge, list_pages(b"/a"), settings_ms=NOW_MS)
+        assert [(await edge.get(path)).body for path in responses] == [b"new", b"new"]
 
 
 def draw_list(random: Random, key: bytes) -> CheckedList:
@@ -317,8 +429,6 @@ def draw_list(random: Random, key: bytes) -> CheckedList:
             variant=random.choice((None, 0, 0, 7)),
             is_ttl_final=random.choice((None, False, False, True)),
             is_stable=draw_flag(),
-            is_swept=draw_flag(),
-            is_queued=draw_flag(),
         )
         for each in keys
     )
@@ -328,7 +438,7 @@ def draw_list(random: Random, key: bytes) -> CheckedList:
         files_cutoff_ms=draw_cutoff_ms(),
         age_s_max=PAGE_AGE_S_MAX,
         is_ttl_mostly_final=not draw_flag(),
-        serves_crawlers=draw_flag(),
+        is_change_applied=draw_flag(),
         pages=b"".join(pages),
     )
 
@@ -348,7 +458,6 @@ async def store_copy(edge: CheckedEdge, origin: ScriptedOrigin, random: Random) 
         BASE + path,
         fetched_s=NOW_S - age_s,
         has_origin_ttl=path.startswith(b"/origin"),
-        is_for_crawler=random.random() < 0.5,
         is_document=media_type != b"text/css",
     )
 
@@ -362,18 +471,17 @@ async def test_engine_decides_like_the_model_of_the_simulations(origin: Scripted
         for copy in copies:
             checked = draw_list(random, copy.key)
             publish(edge, checked)
-            expected = decide(checked, copy._replace(is_for_crawler=False), NOW_S)
+            expected = decide(checked, copy, NOW_S)
             now_s = edge.service.clock.wall_s()
             assert CheckedPages(edge.service.engine).decide(copy.key, now_s) == expected, copy
 
             path = copy.key.removeprefix(BASE)
-            status = (await edge.get(path, CRAWLER if copy.is_for_crawler else PERSON)).cache_status
+            status = (await edge.get(path, random.choice((CRAWLER, PERSON)))).cache_status
             if NOW_S - copy.fetched_s < 600 and not is_outdated(checked, copy, NOW_S):
                 assert b"hit" in status and b"detail" not in status.replace(
                     b"detail=prefetched", b""
                 )
                 continue
-            expected = decide(checked, copy, NOW_S)
             assert (b"stale-checked" in status) == (expected == ExpiryDecision.SERVE), copy
             await edge.next_fetched()
             decisions.add(expected)

@@ -5,6 +5,8 @@ from __future__ import annotations
 import asyncio
 from typing import TYPE_CHECKING
 
+import pytest
+
 from neuro.abi import topics
 from neuro.config.sites.rules import BypassRule
 from neuro.config.sites.schema import KeyConfig
@@ -30,14 +32,14 @@ def collect[Payload](edge: Edge, topic: Topic[Payload, None]) -> list[Query[Payl
     return messages
 
 
-async def test_accepted_writes_and_redirects_of_sessions_are_hints(origin: ScriptedOrigin) -> None:
+async def test_writes_and_redirects_of_sessions_are_hints(origin: ScriptedOrigin) -> None:
     for status in (200, 302, 304, 403):
         origin.gives(b"/%d" % status, b"", b"Location: /", status=b"%d X" % status)
     async with run_edge(origin.url) as edge:
         hints, opened = collect(edge, topics.HINT), collect(edge, topics.OPENED)
         for method in (b"POST", b"GET"):
             await edge.request(method, b"/302")
-            await edge.request(method, b"/403", SESSION)
+        await edge.get(b"/403", SESSION)
         await edge.request(b"HEAD", b"/302", SESSION)
         await edge.get(b"/200", SESSION)
         await edge.get(b"/304", SESSION)
@@ -48,6 +50,23 @@ async def test_accepted_writes_and_redirects_of_sessions_are_hints(origin: Scrip
     assert sorted(each.request.method for each in hints) == [b"DELETE", b"GET", b"POST"]
     assert {(each.request.authority, each.payload) for each in hints} == {(b"site.test", None)}
     assert not opened
+
+
+@pytest.mark.parametrize("status", [b"409 Conflict", b"500 Error", b"504 Timeout", None])
+async def test_failed_write_of_a_session_is_a_hint(
+    origin: ScriptedOrigin, status: bytes | None
+) -> None:
+    @origin.on(b"/save")
+    async def respond(request: OriginRequest) -> None:
+        if status is None:
+            request.cut()
+        else:
+            await request.respond(b"", status=status)
+
+    async with run_edge(origin.url) as edge:
+        hints = collect(edge, topics.HINT)
+        assert (await edge.request(b"POST", b"/save", SESSION, body=b"text")).status >= 400
+        await wait_for(lambda: hints)
 
 
 async def test_write_of_a_session_is_a_hint_if_its_client_leaves_before_the_response(

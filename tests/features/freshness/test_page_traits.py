@@ -33,7 +33,8 @@ class Page:
     def __init__(self) -> None:
         fake: Any = self
         cpu: Any = OverloadedCpu()
-        self.comparer = PageComparer(fake, fake, cpu, ManualClock())
+        self.clock = ManualClock()
+        self.comparer = PageComparer(fake, fake, cpu, self.clock)
         self.finding = Finding.UNKNOWN
         self._body = b""
         self._handle = 0
@@ -90,10 +91,37 @@ async def page(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Page]:
 async def test_url_of_the_same_file_that_differs_at_each_rendering_is_varying(
     page: Page, template: bytes, is_varying: bool
 ) -> None:
-    assert await page.check(template.replace(b"N", b"1")) == PageTraits(needs_second_rendering=True)
-    second = await page.check(template.replace(b"N", b"2"), is_second=True)
-    later = await page.check(template.replace(b"N", b"3"))
-    assert (second.has_varying_urls, later.has_varying_urls) == (is_varying, is_varying)
+    assert await page.check(template.replace(b"N", b"a")) == PageTraits(needs_second_rendering=True)
+    second = await page.check(template.replace(b"N", b"b"), is_second=True)
+    later = await page.check(template.replace(b"N", b"c"))
+    assert (second.is_ttl_final, later.is_ttl_final) == (is_varying, is_varying)
+
+
+@pytest.mark.parametrize(
+    ("template", "is_final"),
+    [
+        (b"<b>Price: N EUR</b>", True),
+        (b'<script>var price = {"cents": N00};</script>', True),
+        (b"<!-- Rendered in N ms -->", False),
+        (b"<i>N minutes ago</i>", False),
+    ],
+)
+@pytest.mark.parametrize("is_live", [False, True])
+async def test_ttl_is_final_for_a_day_after_a_shown_number_has_changed(
+    page: Page, template: bytes, is_final: bool, is_live: bool
+) -> None:
+    first, second = (ARTICLE + template.replace(b"N", each) for each in (b"12", b"14"))
+    await page.check(first)
+    assert (await page.check(second, is_second=is_live)).is_ttl_final == is_final
+    assert (await page.check(second)).is_ttl_final == is_final
+    page.clock.advance_ms(int(1_000 * page_comparer.NUMBER_MEMORY_S))
+    assert (await page.check(second)).is_ttl_final is False
+
+
+async def test_number_that_changes_with_an_edit_is_no_counter(page: Page) -> None:
+    await page.check(ARTICLE + b"<b>1 comments</b><i>first</i>")
+    assert not (await page.check(ARTICLE + b"<b>2 comments</b><i>second</i>")).is_ttl_final
+    assert not (await page.check(ARTICLE + b"<b>3 comments</b><i>second</i>")).is_recurring
 
 
 @pytest.mark.parametrize(
@@ -103,8 +131,8 @@ async def test_url_of_the_same_file_that_differs_at_each_rendering_is_varying(
         (b"<link href=/a?v=1 rel=stylesheet>", b"<link href=/a?v=2 rel=stylesheet>", True),
         (b"<h1>a</h1><b>b</b>", b'<b>b</b><h1>a</h1><script src="/a.js">', True),
         (
-            b'<link rel="next" href="/1"><img src=1>',
-            b'<link rel="next" href="/2"><img src=2>',
+            b'<link rel="next" href="/a"><img src=a>',
+            b'<link rel="next" href="/b"><img src=b>',
             False,
         ),
     ],
@@ -115,7 +143,7 @@ async def test_deployment_has_new_assets(
     await page.check(ARTICLE + old)
     traits = await page.check(ARTICLE + new)
     assert page.finding == Finding.CHANGED
-    assert (traits.has_new_assets, traits.has_varying_urls) == (has_new_assets, False)
+    assert (traits.has_new_assets, traits.is_ttl_final) == (has_new_assets, False)
 
 
 @pytest.mark.parametrize("article", [b"", ARTICLE])

@@ -19,7 +19,7 @@ from neuro.features.freshness.rules.pages import (
     PageAllowance,
     Pages,
 )
-from neuro.features.freshness.rules.plan import OPENED_S, PROBE_KEY, SitePlan
+from neuro.features.freshness.rules.plan import OPENED_S, PROBE_KEY, REMOVAL_GAP_S_MAX, SitePlan
 from neuro.features.freshness.rules.probes import IDLE_INTERVAL_S, MISSED_MAX, PROBE_INTERVAL_S_MAX
 from neuro.features.freshness.rules.site_wide import SAMPLE_CHECKS
 from neuro.features.freshness.rules.sweeps import (
@@ -88,7 +88,7 @@ def pop_checks(plan: SitePlan, now_s: float, cost_s: float = 0.1) -> list[Reques
 def decide(
     plan: SitePlan, key: bytes, now_s: float, *, has_origin_ttl: bool = False
 ) -> ExpiryDecision:
-    checked = plan.list_checked(plan.pages.by_key.values(), allows_all_stale=True)
+    checked = plan.list_checked(plan.pages.by_key.values())
     copy = engine_model.Copy(key, NOW_S, has_origin_ttl)
     return engine_model.decide(checked, copy, now_s)
 
@@ -185,7 +185,7 @@ UNCHANGED = Fetched(b"", Outcome.UNCHANGED)
     [
         (
             lambda _, is_first: EDITED if is_first else UNCHANGED,
-            ExpiryDecision.WAIT_IF_FEW,
+            ExpiryDecision.WAIT,
             SAMPLE_CHECKS,
         ),
         (
@@ -193,11 +193,16 @@ UNCHANGED = Fetched(b"", Outcome.UNCHANGED)
             ExpiryDecision.SERVE,
             5,
         ),
+        (
+            lambda *_: Fetched(b"", Outcome.UNUSABLE, previous_born_s=1),
+            ExpiryDecision.WAIT,
+            SAMPLE_CHECKS,
+        ),
         (lambda *_: UNCHANGED, ExpiryDecision.SERVE, 2),
         (lambda *_: Fetched(b"", Outcome.CHANGED), ExpiryDecision.SERVE, 2),
         (lambda *_: EDITED, ExpiryDecision.SERVE, 2),
     ],
-    ids=["menu", "half of the pages", "no other page", "counter", "random text"],
+    ids=["menu", "half of the pages", "login", "no other page", "counter", "random text"],
 )
 def test_only_an_edit_of_nearly_all_pages_makes_them_outdated_even_without_a_sweep(
     respond: Callable[[int, bool], Fetched], decision: ExpiryDecision, count_max: int
@@ -409,24 +414,45 @@ def test_page_that_is_served_although_outdated_is_checked_first() -> None:
     plan = make_warm_plan(keys)
     record(plan, Fetched(FRONT, Outcome.CHANGED, has_new_assets=True), NOW_S + 1)
     decisions = [decide(plan, key, NOW_S + 2) for key in keys[1:]]
-    assert decisions == [ExpiryDecision.WAIT_IF_FEW] * 4
+    assert decisions == [ExpiryDecision.WAIT] * 4
     plan.record_view(View(keys[4], 1, is_stale=True), NOW_S + 2)
     assert pop_checks(plan, NOW_S + 2)[0].key == keys[4]
     assert [change.evidence for change in plan.changes] == ["assets"]
 
 
-def test_unstable_page_with_the_origins_ttl_stays_with_the_budget() -> None:
+def test_checks_extend_neither_the_origins_ttl_nor_that_of_an_unstable_page() -> None:
     plan = make_warm_plan([FRONT])
+    assert decide(plan, FRONT, NOW_S + 1, has_origin_ttl=True) == ExpiryDecision.BUDGET
+    assert decide(plan, FRONT, NOW_S + 1) == ExpiryDecision.SERVE
     for second in range(1, 4):
         record(plan, Fetched(FRONT, Outcome.CHANGED), NOW_S + second)
-    assert decide(plan, FRONT, NOW_S + 9, has_origin_ttl=True) == ExpiryDecision.BUDGET
-    assert decide(plan, FRONT, NOW_S + 9) == ExpiryDecision.SERVE
+    assert decide(plan, FRONT, NOW_S + 9) == ExpiryDecision.BUDGET
+
+
+def test_removed_files_outdate_all_pages_at_a_limited_rate() -> None:
+    plan = make_warm_plan(list_keys(1_000))
+    cutoffs_s = set()
+    for second in range(1, 1_000, 10):
+        plan.record_removed_file(NOW_S + second)
+        plan.pop_check(NOW_S + second)
+        cutoffs_s.add(plan.pages.cutoffs.site_wide_s - NOW_S)
+    assert cutoffs_s == {1, 1 + REMOVAL_GAP_S_MAX}
+
+
+def test_change_is_applied_once_it_has_settled_and_all_pages_are_checked() -> None:
+    plan = make_warm_plan(list_keys(5))
+    plan.record_hint(NOW_S + 1)
+    states = []
+    for now_s in (NOW_S + 1, NOW_S + 1 + SETTLE_S):
+        pop_checks(plan, now_s)
+        states.append(plan.list_checked(plan.pages.by_key.values()).is_change_applied)
+    assert states == [False, True]
 
 
 def test_ttl_is_final_for_pages_with_varying_urls_and_for_pages_like_them() -> None:
     keys = list_keys(5)
     plan = make_warm_plan(keys)
-    for key, has_varying_urls in zip(keys[1:4], (True, True, False), strict=True):
-        record(plan, Fetched(key, Outcome.UNCHANGED, has_varying_urls=has_varying_urls))
+    for key, is_ttl_final in zip(keys[1:4], (True, True, False), strict=True):
+        record(plan, Fetched(key, Outcome.UNCHANGED, is_ttl_final=is_ttl_final))
     decisions = [decide(plan, key, NOW_S + 1) for key in keys[2:]]
     assert decisions == [ExpiryDecision.WAIT, ExpiryDecision.SERVE, ExpiryDecision.WAIT]

@@ -68,7 +68,7 @@ def test_cutoff_for_files_waits_while_too_many_have_been_revalidated(
     now_s = 1_000.0
     monkeypatch.setattr(serving, "monotonic", lambda: now_s)
     sent: list[CheckedList] = []
-    engine: Any = SimpleNamespace(set_list=lambda _id, checked, _now_ms: sent.append(checked))
+    engine: Any = SimpleNamespace(set_list=lambda _id, checked, *_: sent.append(checked))
     sites: Any = SimpleNamespace(find_id=lambda _: 1)
     histories = Histories(None, SystemClock())
     lists = Lists(engine, lambda: sites, histories)

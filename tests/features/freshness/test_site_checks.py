@@ -217,8 +217,8 @@ def test_cluster_watches_a_site_once_and_replaces_pages_on_all_nodes(
 
 @pytest.mark.extended
 def test_every_node_serves_checked_pages_after_their_ttl(tmp_path: Path, blog: Blog) -> None:
-    blog.header_lines = [b"Cache-Control: max-age=2"]
-    with run_nodes(tmp_path, blog, 3) as nodes:
+    blog.header_lines = []
+    with run_nodes(tmp_path, blog, 3, 'ttl = [{ ttl = "2s" }]\n') as nodes:
         wait_until_cached(nodes[0], len(PATHS))
         wait_until(lambda: read_checks(nodes[0])["probed_at"], "a probe has succeeded")
         time.sleep(3)  # The TTL ends.
@@ -226,6 +226,58 @@ def test_every_node_serves_checked_pages_after_their_ttl(tmp_path: Path, blog: B
         crawler = {"User-Agent": "Googlebot/2.1"}
         assert {view(node, path, **crawler) for node, path in zip(cycle(nodes), PATHS)} == {"old"}
         blog.gate.set()
+
+
+@pytest.mark.extended
+def test_changed_header_reaches_all_nodes_without_a_save(tmp_path: Path, blog: Blog) -> None:
+    blog.texts["/"] = "old"
+    with run_nodes(tmp_path, blog, 3) as nodes:
+        wait_until_cached(nodes[0], len(blog.texts))
+        wait_until(lambda: blog.checked.count("/") > 3, "the front page has been compared")
+        for node, path in [*product(nodes, PATHS)] * 3:
+            view(node, path)
+        blog.header_lines = [*blog.header_lines, b"X-Robots-Tag: noindex"]
+
+        def has_header(node: ServedNode, path: str) -> bool:
+            return "x-robots-tag" in request(node.edge, "GET", path, headers=BROWSER)[1]
+
+        for node, path in product(nodes, PATHS):
+            wait_until(partial(has_header, node, path), f"{path} has the header")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("status", [b"401 Unauthorized", b"403 Forbidden"])
+def test_site_that_becomes_private_is_closed_within_its_ttl(
+    tmp_path: Path, blog: Blog, status: bytes
+) -> None:
+    with run_nodes(tmp_path, blog) as [node]:
+        wait_until_cached(node, len(PATHS))
+        blog.default = build_response(b"closed", status=status)
+        wait_until(lambda: read_checks(node)["state"] == "paused", "the checks are refused")
+        for path in PATHS:
+            wait_for_text([node], path, "closed")
+
+
+@pytest.mark.extended
+def test_removed_stylesheet_outlasts_the_pages_that_use_it_on_all_nodes(
+    tmp_path: Path, blog: Blog
+) -> None:
+    lines = b"Content-Type: text/css", b"Cache-Control: max-age=1", b'ETag: "1"'
+    blog.responses[b"/old.css"] = build_response(b"style", *lines)
+    with run_nodes(tmp_path, blog, 3) as nodes:
+        wait_until_cached(nodes[0], len(PATHS))
+        wait_until(lambda: read_checks(nodes[0])["probed_at"], "a probe has succeeded")
+        for node, path in [*product(nodes, [*PATHS, "/old.css"])] * 3:
+            view(node, path)
+        blog.texts = dict.fromkeys(PATHS, "new")
+        del blog.responses[b"/old.css"]
+
+        def is_gone() -> bool:
+            views = {(view(node, PATHS[-1]), view(node, "/old.css")) for node in nodes}
+            assert ("old", "gone") not in views
+            return views == {("new", "gone")}
+
+        wait_until(is_gone, "the stylesheet is gone", deadline_s=DEADLINE_S + 30)
 
 
 @pytest.mark.slow
@@ -397,7 +449,7 @@ def test_site_that_refuses_the_checks_pauses_no_other_site_of_its_origin(
 @pytest.mark.parametrize(
     ("status", "node_count", "exempts_files"), [(403, 1, False), (401, 1, True), (418, 3, False)]
 )
-def test_ban_pauses_the_checks_and_keeps_the_copies_until_it_ends(
+def test_ban_pauses_the_checks_and_lets_visitors_revalidate_the_copies(
     tmp_path: Path, blog: Blog, status: int, node_count: int, exempts_files: bool
 ) -> None:
     serve = blog.default
@@ -420,12 +472,12 @@ def test_ban_pauses_the_checks_and_keeps_the_copies_until_it_ends(
         alert = f"refuses the background checks with status {status}"
         wait_until(lambda: any(alert in list_alerts(node) for node in nodes), "the alert is raised")
         assert read_checks(nodes[0])["state"] == "paused"
-        assert {view(node, path) for node in nodes for path in PATHS} == {"old"}
+        for path in PATHS:
+            wait_for_text(nodes, path, "second")
         assert len(refused) < len(PATHS)
         blog.default = serve
-        wait_for_change(nodes[0], len(PATHS))
-        assert not any("refuses" in list_alerts(node) for node in nodes)
-        assert read_checks(nodes[0])["sitemap_pages"] == len(PATHS)
+        wait_until(lambda: all("refuses" not in list_alerts(node) for node in nodes), "the end")
+        wait_until(lambda: read_checks(nodes[0])["sitemap_pages"] == len(PATHS), "all are listed")
 
 
 @pytest.mark.slow
@@ -448,7 +500,7 @@ def test_firewall_for_the_user_agent_leaves_the_front_page_of_visitors(
         wait_until(lambda: (read_checks(node) or {}).get("probed_at"), "the first probe has ended")
         assert view(node, "/") == "old"
         wait_until(lambda: "refuses the background" in list_alerts(node), "the alert is raised")
-        assert is_hit(node, "/", {})
+        wait_until(lambda: is_hit(node, "/", {}), "the front page is a hit")
 
 
 @pytest.mark.parametrize("private_count", [1, pytest.param(len(PATHS), marks=pytest.mark.slow)])

@@ -1,5 +1,8 @@
 //! Responds to a request that the origin cannot serve: with a stale response if that is allowed
 //! (RFC 5861 section 4), or else with an error. Errors never reveal the origin's address.
+//!
+//! A copy that the node knows to be outdated is served only if the origin is unreachable, directly
+//! or behind its own gateway. It does not replace another error, such as a deliberate 503.
 
 const std = @import("std");
 const abi_types = @import("../shared/abi_types.zig");
@@ -9,6 +12,7 @@ const revalidation_rounds = @import("../slab/revalidation_rounds.zig");
 const head_writer = @import("../proxy/head_writer.zig");
 const background = @import("background.zig");
 const client_response = @import("client_response.zig");
+const hints = @import("learning/hints.zig");
 const python = @import("messages/python.zig");
 const lookup = @import("lookup.zig");
 const passthrough = @import("passthrough.zig");
@@ -33,7 +37,11 @@ pub const Cause = @import("../http/proxying/failure_cause.zig").Cause;
 /// again, they would overwhelm an origin that is already failing.
 pub fn respond(miss: *Miss, scratch: *Scratch, cause: Cause) Error!void {
     report.recordFailure(miss, cause.reason, 0);
-    const fallback = try findFallback(&miss.input, &miss.cache, scratch, miss.cache.stale, null);
+    if (miss.fetch != null and miss.fetch.?.sent > 0) hints.notifyUnanswered(&miss.input);
+    // An origin whose queue is full is reachable.
+    const is_busy = cause.reason == Cause.busy.reason;
+    const stale = if (is_busy) unlessOutdated(&miss.input, miss.cache.stale) else miss.cache.stale;
+    const fallback = try findFallback(&miss.input, &miss.cache, scratch, stale, null);
     share(miss, cause);
     if (fallback == .serve) return serve(miss, scratch, fallback.serve);
     if (!cause.isUnreachable() and cause.status != 503) miss.downstream.setPeerResult(.failed);
@@ -63,6 +71,14 @@ fn share(miss: *Miss, cause: Cause) void {
 // ---------------------------------------------------------------- stale responses
 
 const Fallback = union(enum) { none, must_revalidate, serve: client_response.CachedOptions };
+
+/// Return a stale response, or null if it predates a cutoff or a fetch has shown it to be outdated.
+fn unlessOutdated(input: *const Input, object: ?*Object) ?*Object {
+    const stale = object orelse return null;
+    const loop = input.loop();
+    const is_withheld = loop.shared.learned.withheld.contains(loop.slab.handleOf(stale));
+    return if (is_withheld or loop.isOutdated(stale)) null else stale;
+}
 
 /// Decide whether a stale response may be served because the origin has failed, as with
 /// `stale-if-error`. `status` is the origin's error status, or null if it has not responded.
@@ -143,7 +159,11 @@ pub fn tryReplaceError(miss: *Miss, scratch: *Scratch) Error!bool {
     if (!classification.isServerFailure(status) or miss.input.isAnonymous()) {
         return false;
     }
-    const fallback = try findFallback(&miss.input, &miss.cache, scratch, miss.cache.stale, status);
+    const stale = if (classification.isGatewayFailure(status))
+        miss.cache.stale
+    else
+        unlessOutdated(&miss.input, miss.cache.stale);
+    const fallback = try findFallback(&miss.input, &miss.cache, scratch, stale, status);
     if (fallback != .serve) return false;
     report.recordFailure(miss, fallback.serve.reason, status);
     share(miss, .invalid);

@@ -260,10 +260,10 @@ fn serve(
     });
 }
 
-/// Try to serve a response that has expired or predates a change of its site, without making the
-/// client wait for the origin. The site's background checks or its staleness budget (its allowance
-/// for stale responses) must permit that, which may need a query to Python. Returns true if the
-/// response was served or the query was sent, and false if the caller must revalidate it.
+/// Try to serve a response that has expired, without making the client wait for the origin. The
+/// site's background checks or its staleness budget (its allowance for stale responses) must permit
+/// that, which may need a query to Python. Returns true if the response was served or the query was
+/// sent, and false if the caller must revalidate it.
 fn serveExpired(miss: *Miss, scratch: *Scratch, found: *const Found) Error!bool {
     const object = found.object.?;
     const action =
@@ -278,7 +278,7 @@ fn serveExpired(miss: *Miss, scratch: *Scratch, found: *const Found) Error!bool 
         },
         .serve => |reason| reason,
     };
-    if (reason != .stale_outdated) background.revalidate(miss, object);
+    background.revalidate(miss, object);
     if (found.marker) |marker| miss.loop().slab.touch(marker, .unknown);
     try client_response.sendCached(miss, scratch, found.object.?, .{
         .outcome = .STALE,

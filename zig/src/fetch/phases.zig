@@ -31,6 +31,7 @@ const origin_request = @import("origin_request.zig");
 const origin_response = @import("origin_response.zig");
 const passthrough = @import("passthrough.zig");
 const failure = @import("failure.zig");
+const removed_files = @import("removed_files.zig");
 const staleness_budget = @import("learning/staleness_budget.zig");
 const body_forwarding = @import("body_forwarding.zig");
 const collapsing = @import("collapsing.zig");
@@ -123,6 +124,7 @@ fn receiveResponse(miss: *Miss, scratch: *Scratch) Error!void {
     try client_response.sendInterim(miss, scratch);
     if (origin_request.hasFailed(&miss.origin, fetch)) return origin_request.retry(miss, scratch);
     if (fetch.hasHead() and try failure.tryReplaceError(miss, scratch)) return;
+    if (fetch.hasHead() and try removed_files.tryKeep(miss, scratch)) return;
     if (origin_response.isReady(miss)) try origin_response.storeOrPass(miss, scratch);
 }
 
@@ -242,7 +244,7 @@ fn consume(miss: *Miss, blob: *request_events.Blob) void {
             slicing.onWritable(miss, transfer),
         else => {
             if (miss.stage == .fetching and admission.isOriginWorking(miss)) {
-                hints.notifyAbandoned(&miss.input);
+                hints.notifyUnanswered(&miss.input);
             }
             // Other requests may be waiting for this fetch, or reading this fill.
             if (!miss.isStoring()) {

@@ -351,7 +351,7 @@ pub fn is_outdated(engine: *Engine, key: []const u8) bool {
     return engine.shared.checked_pages.isOutdated(object, readNow());
 }
 
-/// Return how a person's request for the response with this key would be decided, if it had expired
+/// Return how a client's request for the response with this key would be decided, if it had expired
 /// at the Unix time `at_s`.
 pub fn decide_on_expired(engine: *Engine, key: []const u8, at_s: u64) checked_pages.Decision {
     const slab = engine.slab;
@@ -361,7 +361,7 @@ pub fn decide_on_expired(engine: *Engine, key: []const u8, at_s: u64) checked_pa
     var buffer: [32 << 10]u8 = undefined;
     var scratch = Scratch.init(&buffer);
     if (!(staleness_budget.coversAsStored(&scratch, object) catch false)) return .wait;
-    const request = staleness_budget.describeRequest(object, at_s, false);
+    const request = staleness_budget.describeRequest(object, at_s);
     return engine.shared.checked_pages.decide(request, readNow());
 }
 

@@ -1,5 +1,6 @@
-//! Decides which cached responses of a site with background checks are outdated, and which pages
-//! may be served after their TTL. This is rule 5 of neuro/features/freshness.
+//! Decides which cached responses of a site are outdated, which pages may be served after their
+//! TTL, and how long a file is served after the origin has removed it. This is rule 5 of
+//! neuro/features/freshness.
 //!
 //! Each site has a cutoff: the time at which it may last have changed. A response that was fetched
 //! before the cutoff is outdated, whatever its TTL, and must be revalidated before it is served.
@@ -9,6 +10,8 @@
 //! A site's watcher publishes the cutoffs and a list of its pages to each node of its region. A
 //! request therefore waits for neither Python nor another node, as with Varnish's grace. If the
 //! watcher stops, its permission to serve expired pages ends, but the cutoffs remain.
+//!
+//! A site without background checks has an empty list, and only the cutoff for its settings.
 
 const std = @import("std");
 const sys = @import("../sys.zig");
@@ -24,23 +27,34 @@ const Object = object_layout.Object;
 
 const allocator = sys.allocator;
 
-/// The clients of one site that may wait for outdated pages at once. After a deployment, all pages
-/// are outdated, and the origin could not render them for every visitor.
-const waiting_max = 2;
-/// The time after which a client no longer counts as waiting.
-const wait_ms_max = 10_000;
+/// How long a removed file is still served after the pages that may refer to it have become
+/// outdated. In this time, all nodes learn of that, and browsers finish loading those pages.
+const removal_grace_ms = 30_000;
+/// The interval at which a removed file is reported until the pages are outdated, in case a report
+/// was lost.
+const removal_report_gap_ms = 60_000;
+/// The removed files that a node remembers. One that loses its slot is served for another period.
+const removal_count = 4096;
+/// How much too early a cutoff can appear, because it has been converted between clocks.
+const clock_error_ms = 100;
 const summary_count = 1024;
 const current_count = 8192;
 
-/// How to respond with an expired or outdated copy.
+/// How to respond with an expired copy.
 pub const Decision = enum {
     /// Serve it at once, and revalidate it in the background.
     serve,
     wait,
-    /// Wait, unless `waiting_max` other clients do. A check of the page is queued.
-    wait_if_few,
     /// Leave the decision to the staleness budget.
     budget,
+};
+
+/// Whether cached pages may still refer to a file that the origin has removed.
+pub const FileUse = enum {
+    unused,
+    used,
+    /// Like `used`, and the site's watcher must be notified, so that it outdates those pages.
+    newly_used,
 };
 
 /// Whether the checks of a site request a URL.
@@ -67,9 +81,10 @@ const Class = enum {
     /// A page, a feed or other text, but not a stylesheet or a script.
     document,
     file,
-    /// None does. A file in slices may be too large to fetch again, and an `immutable` one gets a
-    /// new URL when it changes (RFC 8246).
-    permanent,
+    /// Only the cutoff for the settings does. The file gets a new URL when it changes (RFC 8246).
+    immutable,
+    /// None does, because the file may be too large to fetch again.
+    sliced,
 };
 
 /// A response in the cache of this node or of a peer.
@@ -107,8 +122,8 @@ pub const Copy = struct {
         const line = Lines.find(self.header_lines, "content-type");
         const media_type = if (line) |found| found.value else "";
         if (std.ascii.startsWithIgnoreCase(media_type, "text/html")) return .document;
-        if (self.flags & object_layout.flag_no_direct_hit != 0) return .permanent;
-        if (self.isImmutable()) return .permanent;
+        if (self.flags & object_layout.flag_no_direct_hit != 0) return .sliced;
+        if (self.isImmutable()) return .immutable;
         for ([_][]const u8{ "text/css", "text/javascript", "image/" }) |start| {
             if (std.ascii.startsWithIgnoreCase(media_type, start)) return .file;
         }
@@ -131,13 +146,22 @@ pub const Copy = struct {
     }
 };
 
-/// A copy that is expired or outdated, and the client that requests it.
+/// A copy that is expired.
 pub const Request = struct {
     copy: Copy,
     age_s: u64,
-    /// Whether the origin has set the TTL, rather than a rule.
-    has_origin_ttl: bool,
-    is_for_crawler: bool,
+    /// Whether a rule has supplied the TTL. The checks extend no other.
+    has_supplied_ttl: bool,
+};
+
+/// The copy of a file that the origin has removed.
+pub const RemovedFile = struct {
+    copy: Copy,
+    /// A hash of its key and the time of its last successful fetch.
+    identity: u64,
+    is_media: bool,
+    /// The TTL that the origin has stated, if it has ended.
+    ended_ttl_s: ?u64,
 };
 
 /// `encode_page` in neuro/engine/checked_pages.py documents the fields.
@@ -149,8 +173,7 @@ pub const Page = extern struct {
         is_ttl_known: bool,
         is_ttl_final: bool,
         is_stable: bool,
-        is_swept: bool,
-        is_queued: bool,
+        reserved: u2,
         is_variant_known: bool,
         unused: u26,
     },
@@ -177,7 +200,7 @@ pub const List = struct {
     files_cutoff_ms: u56,
     age_s_max: u64,
     is_ttl_mostly_final: bool,
-    serves_crawlers: bool,
+    is_change_applied: bool,
 };
 
 /// A new list for a site, as Python sends it.
@@ -185,21 +208,34 @@ pub const Update = struct {
     /// The present time on the clock of `list`.
     sent_ms: u56,
     list: List,
+    /// `NodeCutoffs` in neuro/engine/checked_pages.py documents these two.
+    site_wide_cutoff_ms: u56,
+    settings_cutoff_ms: u56,
     /// An array of `Page`, in any order.
     pages: []const u8,
     is_partial: bool,
 };
 
-const Waiter = struct { miss_id: u64 = 0, until_ms: u64 = 0 };
+/// What a node remembers about a removed file. Times are on its own monotonic clock.
+const Removal = struct {
+    identity: u64 = 0,
+    seen_ms: i64 = 0,
+    report_due_ms: i64 = 0,
+    /// Null until the pages from before `seen_ms` are outdated.
+    used_until_ms: ?i64 = null,
+};
 
 const Site = struct {
     list: List,
+    site_wide_cutoff_ms: i64,
+    settings_cutoff_ms: i64,
     /// Sorted by `key_hash`.
     pages: []const Page,
     is_partial: bool,
     /// The watcher's clock minus this node's.
     offset_ms: i64,
-    waiters: [waiting_max]Waiter,
+    /// The longest time for which one of the site's pages was allowed to be served.
+    page_lifetime_s: u64 = 0,
 
     fn findPage(self: *const Site, key_hash: u64) ?Page {
         const index = std.sort.binarySearch(Page, self.pages, key_hash, Page.compare);
@@ -215,37 +251,46 @@ const Site = struct {
             @max(0, now.toMonotonicMs(fetched_s) + self.offset_ms) < cutoff_ms;
     }
 
-    fn isDocumentOutdated(self: *const Site, copy: Copy, listed: ?Page, now: Now) bool {
-        var cutoff_ms: i64 = self.list.pages_cutoff_ms;
-        if (listed) |page| {
-            const is_checked = page.checksVariant(copy.key);
-            cutoff_ms = if (is_checked) page.cutoff_ms else @max(cutoff_ms, page.cutoff_ms);
-        }
-        return self.isBeforeCutoff(copy, cutoff_ms, now);
+    fn isOutdated(self: *const Site, copy: Copy, class: Class, key_hash: u64, now: Now) bool {
+        const cutoff_ms = switch (class) {
+            .document => self.findDocumentCutoffMs(copy, key_hash),
+            .file => self.list.files_cutoff_ms,
+            .immutable => 0,
+            .sliced => return false,
+        };
+        return self.isBeforeCutoff(copy, @max(cutoff_ms, self.settings_cutoff_ms), now);
     }
 
-    fn decideOnDocument(self: *const Site, request: Request, listed: ?Page, now: Now) Decision {
-        const is_outdated = self.isDocumentOutdated(request.copy, listed, now);
-        const now_ms = @as(i64, @intCast(now.monotonic_ms)) + self.offset_ms;
-        const is_watched = now_ms <= self.list.checked_until_ms;
-        const page = listed orelse {
-            // Crawlers request many unchecked pages, rarely, and submit no forms. They get a copy
-            // of any age, and their request causes its revalidation.
-            const may_serve = self.list.serves_crawlers and !request.has_origin_ttl and is_watched;
-            if (may_serve and request.is_for_crawler) return .serve;
-            return if (is_outdated) .wait else .budget;
-        };
+    fn findDocumentCutoffMs(self: *const Site, copy: Copy, key_hash: u64) i64 {
+        const page = self.findPage(key_hash) orelse return self.list.pages_cutoff_ms;
+        if (page.checksVariant(copy.key)) return page.cutoff_ms;
+        return @max(self.list.pages_cutoff_ms, page.cutoff_ms);
+    }
+
+    /// Whether the last probe is recent.
+    fn isWatched(self: *const Site, now: Now) bool {
+        return @as(i64, @intCast(now.monotonic_ms)) + self.offset_ms <= self.list.checked_until_ms;
+    }
+
+    fn decideOnPage(self: *const Site, request: Request, page: Page, now: Now) Decision {
         const flags = page.flags;
         if (if (flags.is_ttl_known) flags.is_ttl_final else self.list.is_ttl_mostly_final) {
             return .wait;
         }
-        const is_too_old = request.age_s > self.list.age_s_max;
-        const is_in_budget = !is_watched or is_too_old or
-            (request.has_origin_ttl and !flags.is_stable);
-        if (!is_outdated) return if (is_in_budget) .budget else .serve;
-        if (!flags.is_swept) return if (request.is_for_crawler and !is_in_budget) .serve else .wait;
-        const is_queued = flags.is_queued and page.checksVariant(request.copy.key);
-        return if (is_queued and !is_too_old) .wait_if_few else .wait;
+        const is_kept_current =
+            flags.is_stable and self.isWatched(now) and request.age_s <= self.list.age_s_max;
+        return if (request.has_supplied_ttl and is_kept_current) .serve else .budget;
+    }
+
+    /// Whether it is worth keeping a removed file for the site's cached pages.
+    fn mayNeed(self: *const Site, file: RemovedFile, now: Now) bool {
+        // Without a watcher, nothing would end the use of the file.
+        if (!self.isWatched(now)) return false;
+        // The origin's TTL is exceeded only for pages that outlive the file.
+        if (self.page_lifetime_s <= file.ended_ttl_s orelse 0) return false;
+        // An editor has probably deleted the image, in a change that all pages already show.
+        return !(file.is_media and self.list.is_change_applied and
+            self.isBeforeCutoff(file.copy, self.list.files_cutoff_ms, now));
     }
 };
 
@@ -266,6 +311,7 @@ pub const CheckedPages = struct {
     /// Nor does it if the object was found current under the present list, as most checked pages
     /// are. Each slot has a hash of the object and of the summary's version.
     current: [current_count]std.atomic.Value(u64) = @splat(.init(0)),
+    removals: [removal_count]Removal = @splat(.{}),
     /// The expired responses that were served, and the sum of their fetch times.
     served_count: std.atomic.Value(u64) = .init(0),
     saved_us: std.atomic.Value(u64) = .init(0),
@@ -281,12 +327,13 @@ pub const CheckedPages = struct {
         var site = try createSite(update, now_ms);
         errdefer allocator.free(site.pages);
         var latest_ms: i64 = @max(site.list.pages_cutoff_ms, site.list.files_cutoff_ms);
+        latest_ms = @max(latest_ms, site.settings_cutoff_ms);
         for (site.pages) |page| latest_ms = @max(latest_ms, page.cutoff_ms);
         self.mutex.lock();
         defer self.mutex.unlock();
         const entry = try self.sites.getOrPut(allocator, site_id);
         if (entry.found_existing) {
-            site.waiters = entry.value_ptr.waiters;
+            site.page_lifetime_s = entry.value_ptr.page_lifetime_s;
             allocator.free(entry.value_ptr.pages);
         }
         entry.value_ptr.* = site;
@@ -323,26 +370,23 @@ pub const CheckedPages = struct {
     /// Like `isOutdated`, for a response that is not stored in this form yet.
     pub fn isCopyOutdated(self: *CheckedPages, copy: Copy, now: Now) bool {
         const class = copy.classify();
-        if (class == .permanent) return false;
         const key_hash = if (class == .document) hashKey(purge.primaryOf(copy.key)) else 0;
         self.mutex.lock();
         defer self.mutex.unlock();
         const site = self.sites.getPtr(copy.site_id) orelse return false;
-        if (class == .file) return site.isBeforeCutoff(copy, site.list.files_cutoff_ms, now);
-        return site.isDocumentOutdated(copy, site.findPage(key_hash), now);
+        return site.isOutdated(copy, class, key_hash, now);
     }
 
-    /// Decide whether a client gets a copy that is expired or outdated.
+    /// Decide whether a client gets an expired copy.
     pub fn decide(self: *CheckedPages, request: Request, now: Now) Decision {
         const copy = request.copy;
-        if (copy.classify() != .document) {
-            return if (self.isCopyOutdated(copy, now)) .wait else .budget;
-        }
+        if (self.isCopyOutdated(copy, now)) return .wait;
+        if (copy.classify() != .document) return .budget;
         const key_hash = hashKey(purge.primaryOf(copy.key));
         self.mutex.lock();
         defer self.mutex.unlock();
         const site = self.sites.getPtr(copy.site_id) orelse return .budget;
-        return site.decideOnDocument(request, site.findPage(key_hash), now);
+        return site.decideOnPage(request, site.findPage(key_hash) orelse return .budget, now);
     }
 
     pub fn find(self: *CheckedPages, site_id: u32, primary_key: []const u8) Listing {
@@ -354,26 +398,36 @@ pub const CheckedPages = struct {
         return if (site.is_partial) .unknown else .unlisted;
     }
 
-    /// Count a miss as waiting for an outdated page, or return false if enough others are.
-    pub fn tryBeginWait(self: *CheckedPages, site_id: u32, miss_id: u64, now_ms: u64) bool {
-        self.mutex.lock();
-        defer self.mutex.unlock();
-        const site = self.sites.getPtr(site_id) orelse return true;
-        for (&site.waiters) |*waiter| {
-            if (now_ms < waiter.until_ms) continue;
-            waiter.* = .{ .miss_id = miss_id, .until_ms = now_ms + wait_ms_max };
-            return true;
-        }
-        return false;
-    }
-
-    pub fn endWait(self: *CheckedPages, site_id: u32, miss_id: u64) void {
+    /// Record that a page has been stored, which may be served for `lifetime_s`.
+    pub fn recordPage(self: *CheckedPages, site_id: u32, lifetime_s: u64) void {
         self.mutex.lock();
         defer self.mutex.unlock();
         const site = self.sites.getPtr(site_id) orelse return;
-        for (&site.waiters) |*waiter| {
-            if (waiter.miss_id == miss_id) waiter.* = .{};
+        site.page_lifetime_s = @max(site.page_lifetime_s, lifetime_s);
+    }
+
+    /// Record that the origin no longer has a cached file, and return whether pages still need it.
+    ///
+    /// The node does not know which pages refer to a file. All pages from before the removal may,
+    /// so the file is used until a cutoff has outdated them all.
+    pub fn recordRemoval(self: *CheckedPages, file: RemovedFile, now: Now) FileUse {
+        self.mutex.lock();
+        defer self.mutex.unlock();
+        const site = self.sites.getPtr(file.copy.site_id) orelse return .unused;
+        const now_ms: i64 = @intCast(now.monotonic_ms);
+        const removal = &self.removals[file.identity % removal_count];
+        if (!site.mayNeed(file, now)) return .unused;
+        if (removal.identity != file.identity) {
+            removal.* = .{ .identity = file.identity, .seen_ms = now_ms, .report_due_ms = now_ms };
         }
+        const cutoff_ms = site.site_wide_cutoff_ms - site.offset_ms;
+        if (removal.used_until_ms == null and cutoff_ms + clock_error_ms >= removal.seen_ms) {
+            removal.used_until_ms = cutoff_ms + removal_grace_ms;
+        }
+        if (removal.used_until_ms) |until_ms| return if (now_ms < until_ms) .used else .unused;
+        if (now_ms < removal.report_due_ms) return .used;
+        removal.report_due_ms = now_ms + removal_report_gap_ms;
+        return .newly_used;
     }
 
     pub fn recordServed(self: *CheckedPages, fetch_time_us: u64) void {
@@ -403,25 +457,37 @@ fn createSite(update: Update, now_ms: u64) encoding.Error!Site {
     const offset_ms = @as(i64, update.sent_ms) - @as(i64, @intCast(now_ms));
     return .{
         .list = update.list,
+        .site_wide_cutoff_ms = update.site_wide_cutoff_ms,
+        .settings_cutoff_ms = update.settings_cutoff_ms,
         .pages = pages,
         .is_partial = update.is_partial,
         .offset_ms = offset_ms,
-        .waiters = @splat(.{}),
     };
 }
 
-test "a waiting client frees its place when it ends, or after a time" {
+test "a removed file is used until shortly after the next cutoff for all pages" {
     var checked = CheckedPages{};
     defer checked.deinit();
-    const empty_list = std.mem.zeroes(Update);
-    try checked.set(7, empty_list, 0);
-    for (1..waiting_max + 1) |id| try std.testing.expect(checked.tryBeginWait(7, id, 0));
-    try checked.set(7, empty_list, 1);
-    try std.testing.expect(!checked.tryBeginWait(7, 10, 1));
-    checked.endWait(7, 1);
-    try std.testing.expect(checked.tryBeginWait(7, 10, 1));
-    try std.testing.expect(!checked.tryBeginWait(7, 11, wait_ms_max - 1));
-    try std.testing.expect(checked.tryBeginWait(7, 11, wait_ms_max));
+    var update = std.mem.zeroes(Update);
+    update.list.checked_until_ms = 1_000_000;
+    try checked.set(7, update, 0);
+    checked.recordPage(7, 600);
+    var file = std.mem.zeroInit(RemovedFile, .{ .identity = 1 });
+    file.copy.site_id = 7;
+    const Step = struct { now_ms: u64, cutoff_ms: u56, use: FileUse };
+    for ([_]Step{
+        .{ .now_ms = 5_000, .cutoff_ms = 1_000, .use = .newly_used },
+        .{ .now_ms = 64_999, .cutoff_ms = 1_000, .use = .used },
+        .{ .now_ms = 65_000, .cutoff_ms = 1_000, .use = .newly_used },
+        .{ .now_ms = 70_000, .cutoff_ms = 66_000, .use = .used },
+        .{ .now_ms = 95_999, .cutoff_ms = 90_000, .use = .used },
+        .{ .now_ms = 96_000, .cutoff_ms = 90_000, .use = .unused },
+    }) |step| {
+        update.site_wide_cutoff_ms = step.cutoff_ms;
+        try checked.set(7, update, 0);
+        const now = Now{ .monotonic_ms = step.now_ms, .wall_ms = step.now_ms };
+        try std.testing.expectEqual(step.use, checked.recordRemoval(file, now));
+    }
 }
 
 test "a malformed list removes the previous one" {
@@ -441,10 +507,11 @@ test "a malformed list removes the previous one" {
 test "a copy is outdated if its last origin request precedes the cutoff" {
     const site = Site{
         .list = undefined,
+        .site_wide_cutoff_ms = 0,
+        .settings_cutoff_ms = 0,
         .pages = &.{},
         .is_partial = false,
         .offset_ms = 0,
-        .waiters = undefined,
     };
     // The wall clock is 1,000 s ahead, and the cutoff is in its second 1,010.
     const cutoff_ms = 10_500;

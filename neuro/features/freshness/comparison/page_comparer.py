@@ -15,6 +15,7 @@ import asyncio
 import re
 from collections.abc import Callable
 from http import HTTPStatus
+from math import inf
 from time import monotonic
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
@@ -62,6 +63,10 @@ must start at most this long after the first has ended, so that an edit in betwe
 It should also wait for `PAIR_GAP_S_MIN`, because a timestamp in seconds could otherwise be the same
 in both.
 """
+NUMBER_MEMORY_S: Final = 86_400.0
+"""If only numbers have changed in a page, a further such change within this time is taken for a
+counter. For the same time, the page's TTL is not extended.
+"""
 _NAME: Final = re.compile(rf"[!-~]{{0,{NAME_LENGTH_MAX}}}")
 _US_PER_S: Final = 1_000_000
 
@@ -76,9 +81,13 @@ class PageTraits(NamedTuple):
     """Whether the page refers to scripts or stylesheets under new URLs, which suggests a
     deployment. URLs that differ at each request do not count.
     """
-    has_varying_urls: bool | None = None
-    """Whether the page contains a URL that differs at each request, such as a signed link, which
-    may expire. None if the page was not compared with a previous version.
+    is_ttl_final: bool | None = None
+    """Whether the checks must not extend the page's TTL. None if the page was not compared with a
+    previous version.
+
+    That applies if it contains a URL that differs at each request, such as a signed link, which may
+    expire. It also applies if it shows a number that changes, because the checks ignore a counter,
+    and cannot tell a price from that.
     """
     is_recurring: bool = False
     """Whether the page's difference from its previous version is probably not an edit. Only
@@ -125,6 +134,8 @@ class _LastComparison(NamedTuple):
     """The parts of the page's HTML in which only numbers have differed, at this or an earlier
     comparison of its versions. If they differ again, they are probably counters.
     """
+    number_changed_s: float = -inf
+    """The last Unix time at which a number in the page has changed without any other edit."""
 
 
 class _FirstRendering(NamedTuple):
@@ -257,14 +268,15 @@ class PageComparer(Service):
         if comparison is None:
             self._conclude_without_comparison(fetch)
             return
+        now_s = self._clock.wall_s()
+        last = self._pages.get(hash(fetch.key), _LastComparison())
+        had_changing_number = now_s < last.number_changed_s + NUMBER_MEMORY_S
         if not comparison.page_bytes and first is None:  # The bytes are the same.
             self._remember(fetch.key, comparison, [])
-            fetch.on_compared(report, PageTraits(has_varying_urls=False))
+            fetch.on_compared(report, PageTraits(is_ttl_final=had_changing_number))
             return
 
-        now_s = self._clock.wall_s()
         site = self._open_site(fetch.site_title)
-        last = self._pages.get(hash(fetch.key), _LastComparison())
         has_ignored_edit = False
         is_conclusive = False
         if first is None:
@@ -293,13 +305,19 @@ class PageComparer(Service):
         )
         is_numeric = _is_numeric(changes, comparison)
         is_recurring = is_numeric and all(
-            each.is_hidden or each.region in last.numeric_regions for each in changes
+            each.is_hidden or (had_changing_number and each.region in last.numeric_regions)
+            for each in changes
         )
+        unedited_parts = comparison.differences if is_numeric else ignored
+        has_changing_number = any(map(_is_shown_number, unedited_parts))
+        if has_changing_number:
+            remembered = self._pages[hash(fetch.key)]
+            self._pages[hash(fetch.key)] = remembered._replace(number_changed_s=now_s)
         has_ignored = not is_changed and bool(comparison.page_bytes)
         traits = PageTraits(
             needs_second,
             has_new_assets,
-            has_varying_urls,
+            has_varying_urls or has_changing_number or had_changing_number,
             is_recurring,
             has_ignored,
             is_edited=is_changed and not is_numeric,
@@ -356,6 +374,7 @@ class PageComparer(Service):
                 url_regions=tuple(each.region for each in differences if each.has_varying_url),
                 ignored_names=tuple(each.name for each in ignored[:NAMES_MAX]),
                 numeric_regions=tuple(dict.fromkeys(numeric))[:DIFFERENCES_MAX],
+                number_changed_s=-inf if previous is None else previous.number_changed_s,
             )
             put_newest(self._pages, hash(key), last, PAGES_MAX)
         elif previous is not None:
@@ -389,6 +408,10 @@ def _is_numeric(changes: list[Difference], comparison: Comparison) -> bool:
     if not changes or comparison.is_restructured or not is_small(changes, comparison):
         return False
     return all(each.is_hidden or each.is_numeric for each in changes)
+
+
+def _is_shown_number(difference: Difference) -> bool:
+    return difference.is_numeric and not (difference.is_hidden or difference.is_relative_time)
 
 
 def _has_new_asset(change: Difference, site: VolatileRegions, last: _LastComparison) -> bool:

@@ -120,7 +120,7 @@ class Page:
     client.
     """
     digest: int = 0
-    """The checksum of the page's body at its last background check, or 0 if it is unknown."""
+    """The checksum of the page at its last background check, or 0 if it is unknown."""
     variant: int | None = None
     """A checksum that identifies the one `Vary` variant of the page that background requests fetch,
     or None if that is not known yet.
@@ -154,7 +154,8 @@ class Page:
     """Whether a response header, such as `Set-Cookie` or `Cache-Control: private`, keeps the page
     out of the cache.
     """
-    has_varying_urls: bool | None = None
+    is_ttl_final: bool | None = None
+    """As in `Fetched`."""
     ttl_s: float = 0.0
     kind: int = PAGE
     tags: bytes = b""
@@ -276,7 +277,7 @@ class Pages:
         self._count_max = UNLISTED_MAX
         # The first client of each unlisted page, by the hash of the page's key.
         self._first_clients: dict[int, int] = {}
-        self._varying_counts = Counter[bool | None]()
+        self._final_counts = Counter[bool | None]()
         self._schedule: list[tuple[float, bytes]] = []
         self._counted_since_s = now_s
 
@@ -331,7 +332,7 @@ class Pages:
             self._allowance.free_count += 1
             if b"?" in page.key:
                 self._query_count -= 1
-            self.set_varying_urls(page, has_varying_urls=None)
+            self.set_ttl_final(page, is_final=None)
 
     def close(self) -> None:
         """Remove all pages from the site's table of background-checked pages, and return their
@@ -612,13 +613,13 @@ class Pages:
             self._cost_count = min(MEAN_CHECKS, self._cost_count + 1)
             self.cost_s += (max(COST_S_MIN, cost_s) - self.cost_s) / self._cost_count
 
-    def set_varying_urls(self, page: Page, *, has_varying_urls: bool | None) -> None:
-        """Record whether a page's HTML contains a URL that differs at each request, such as a
-        signed link. Such a link may expire, so the page must not be served after its TTL.
+    def set_ttl_final(self, page: Page, *, is_final: bool | None) -> None:
+        """Record whether a page must not be served after its TTL, because it has content that the
+        checks cannot keep current, such as a signed link or a changing number.
         """
-        self._varying_counts[page.has_varying_urls] -= 1
-        self._varying_counts[has_varying_urls] += 1
-        page.has_varying_urls = has_varying_urls
+        self._final_counts[page.is_ttl_final] -= 1
+        self._final_counts[is_final] += 1
+        page.is_ttl_final = is_final
 
     def find_age_s_max(self) -> float:
         """Return the greatest age at which a page that is checked for changes in the background may
@@ -637,10 +638,7 @@ class Pages:
         are outdated, and which may be served after their TTL. Call this after the page's state has
         changed.
         """
-        is_swept = self.is_evidence(page)
         cutoff_s = self.find_cutoff_s(page)
-        # No sweep for a change will check a page that was added to the table after that change.
-        is_queued = is_swept and page.checked_s < cutoff_s and page.added_s <= cutoff_s
         if page.fetched_s >= cutoff_s:
             # The engine stores fetch times in whole seconds, and treats a fetch in the same second
             # as the cutoff as too early. This copy is known to be current, so move its cutoff back.
@@ -649,21 +647,22 @@ class Pages:
             (page.record or hash_key(page.key))[:HASH_BYTES],
             cutoff_ms=to_ms(cutoff_s),
             variant=page.variant,
-            is_ttl_final=page.has_varying_urls if page.may_be_stale else True,
+            is_ttl_final=page.is_ttl_final if page.may_be_stale else True,
             is_stable=page.is_stable,
-            is_swept=is_swept,
-            is_queued=is_queued,
         )
         if record != page.record:
             page.record = record
             self.is_unpublished = True
 
     @property
-    def have_mostly_varying_urls(self) -> bool:
-        """Whether most of the site's pages that were compared contain a URL that differs at each
-        request, such as a signed link.
-        """
-        return self._varying_counts[True] > self._varying_counts[False]
+    def is_ttl_mostly_final(self) -> bool:
+        """Whether most of the site's compared pages must not be served after their TTL."""
+        return self._final_counts[True] > self._final_counts[False]
+
+    def may_have_old_copy(self, page: Page) -> bool:
+        """Whether a copy of this page from before the site's last change may still be served."""
+        current_s = max(page.fetched_s, self.find_cutoff_s(page))
+        return page.state != State.MISSING and current_s < self.cutoffs.changed_s
 
     # -------------------------------------------------------------- schedule
 

@@ -36,7 +36,7 @@ from neuro.features.freshness.sending.queue import (
 from neuro.features.freshness.validators import ValidatorHistory
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+    from collections.abc import Callable, Collection, Iterator, Sequence
 
     from neuro.features.freshness.messages import Evidence, Fetched, Opened, View
     from neuro.features.freshness.rules.pages import Page, Pages
@@ -114,6 +114,12 @@ apart. A page that is found after a longer pause starts a new entry.
 DUE_BATCH_MAX: Final = 2_000
 """The most pages that are queued for their scheduled background fetch in one call, so that the
 event loop is not blocked.
+"""
+REMOVAL_GAP_SWEEPS: Final = 10
+REMOVAL_GAP_S_MAX: Final = 600.0
+"""A removed file makes all pages outdated, but only once the last change of all pages is this long
+ago, or `REMOVAL_GAP_SWEEPS` times the duration of a sweep if that is less. A site whose users
+delete images all the time thus keeps its hits. Until then, the file is served.
 """
 PROBE_KEY: Final = b""
 """The placeholder cache key of a queue entry that stands for a poll of the sitemap and the front
@@ -207,6 +213,7 @@ class SitePlan:
         self._unwatched_until_s = now_s
         self._gap_ended_s = -inf
         self._obstacle_due_s = inf
+        self._removal_due_s = inf
         self._unconfirmed_sweep: Sweep | None = None
         self._validators = ValidatorHistory()
         self._site_wide_test = SiteWideTest(pages)
@@ -288,7 +295,7 @@ class SitePlan:
         )
         if page is None or not self.pages.is_evidence(page):
             return
-        # The engine served the outdated copy, because too many other clients were waiting.
+        # The origin was unreachable, or the node did not have the page's cutoff yet.
         if view.is_stale and self.pages.is_outdated(page):
             self._queue(page, Reason.NAMED, self.pages.find_cutoff_s(page))
         if page.state != State.CACHED or view.is_crawler or self.pages.sweep_s <= SHORT_SWEEP_S:
@@ -432,6 +439,25 @@ class SitePlan:
         change.
         """
         self.sweeps.record_difference(page, Cause.PAGE, now_s)
+
+    def record_removed_file(self, now_s: float) -> None:
+        """Record that the origin has removed a cached file, such as the stylesheet of the previous
+        release.
+
+        Any page may refer to it, so all pages will be marked as outdated. The nodes serve the file
+        until then.
+        """
+        gap_s = min(REMOVAL_GAP_S_MAX, REMOVAL_GAP_SWEEPS * self.pages.sweep_s)
+        due_s = max(now_s, self.pages.cutoffs.site_wide_s + gap_s)
+        self._removal_due_s = min(self._removal_due_s, due_s)
+
+    def record_refusal(self, now_s: float) -> None:
+        """Record that the origin has begun to refuse all checks, with a status such as 401.
+
+        Either it has banned the checks, or the site has become private. All copies are marked as
+        outdated, so that the origin's responses to visitors decide.
+        """
+        self.pages.advance(Cutoffs(pages_s=now_s, files_s=now_s, site_wide_s=now_s))
 
     def _find_fetched_page(self, fetched: Fetched, started_s: float, now_s: float) -> Page | None:
         page = self.pages.by_key.get(fetched.key)
@@ -638,8 +664,8 @@ class SitePlan:
         page.kind = fetched.kind
         page.tags = fetched.tags
         self.pages.set_redirect(page.key, b"")
-        if fetched.has_varying_urls is not None:
-            self.pages.set_varying_urls(page, has_varying_urls=fetched.has_varying_urls)
+        if fetched.is_ttl_final is not None:
+            self.pages.set_ttl_final(page, is_final=fetched.is_ttl_final)
         if fetched.needs_second_rendering:
             self._queue_later(page, Reason.PROBE, now_s + SECOND_RENDERING_S)
 
@@ -655,21 +681,22 @@ class SitePlan:
 
     # --------------------------------------------------------- rule 5: serve
 
-    def list_checked(self, pages: Iterable[Page], *, allows_all_stale: bool) -> CheckedList:
+    def list_checked(self, pages: Collection[Page]) -> CheckedList:
         """Return the list from which a node's proxy engine decides whether it may serve these pages
         after their TTL, and which of their cached copies are outdated.
-
-        Args:
-            allows_all_stale: Whether the site's rules allow serving any URL after its TTL.
         """
-        is_ttl_mostly_final = self.pages.have_mostly_varying_urls
+        is_change_applied = not (
+            self._is_change_open
+            or self.pages.is_partial
+            or any(map(self.pages.may_have_old_copy, pages))
+        )
         return CheckedList(
             checked_until_ms=to_ms(self.probes.recent_until_s),
             pages_cutoff_ms=to_ms(self.pages.cutoffs.pages_s),
             files_cutoff_ms=to_ms(self.pages.cutoffs.files_s),
             age_s_max=int(self.pages.find_age_s_max()),
-            is_ttl_mostly_final=is_ttl_mostly_final,
-            serves_crawlers=allows_all_stale and not is_ttl_mostly_final,
+            is_ttl_mostly_final=self.pages.is_ttl_mostly_final,
+            is_change_applied=is_change_applied,
             pages=b"".join([page.record for page in pages]),
             is_partial=self.pages.is_partial,
         )
@@ -712,6 +739,7 @@ class SitePlan:
             self._site_wide_test.due_s,
             self.pages.due_s,
             self._obstacle_due_s,
+            self._removal_due_s,
             delayed_s,
         )
         # Checks that the budget cannot pay for yet are tried again after the next probe interval.
@@ -762,6 +790,9 @@ class SitePlan:
         if self.pages.has_removed_many:
             self.pages.has_removed_many = False
             self.queue.retain(CHECKS, self._is_needed)
+        if self._removal_due_s <= now_s:
+            self._removal_due_s = inf
+            self._record_site_wide_change(now_s, now_s)
         if self._probe_due_s <= now_s:
             self._queue_probe(now_s)
         if (sampled := self._site_wide_test.pop_page(now_s)) is not None:

@@ -142,12 +142,14 @@ class SiteWideTest:
             return False
         sample.pages.popleft()
         sample.is_requested = False
+        # All pages may have become private, or may redirect to a login.
+        is_withdrawn = fetched.outcome == Outcome.UNUSABLE and fetched.previous_born_s > 0
         if page is sample.first_edited:
             # The page has differed again at once, so it differs at each request. All other pages
             # may do so too, and the sample would prove nothing.
             if fetched.is_edited:
                 self._sample = None
-        elif fetched.is_edited:
+        elif fetched.is_edited or is_withdrawn:
             sample.edited_count += 1
             if sample.first_edited is None:
                 sample.first_edited = page

@@ -21,12 +21,14 @@ from neuro.engine.background_fetches import FetchResult
 from neuro.engine.cache.key import url_of
 from neuro.engine.http.headers import Headers
 from neuro.errors import ObjectCorrupt
+from neuro.features.freshness.comparison.header_changes import HeaderChanges
 from neuro.features.freshness.messages import Exchange, Fetched, Outcome, Step
 from neuro.features.freshness.sending.sender import RETRY_S
 from neuro.features.freshness.stored_copies import (
     hash_tags,
     read_copy,
     read_digest,
+    read_lasting_headers,
     remove_other_variants,
 )
 from neuro.telemetry.miss_causes import list_causes
@@ -88,7 +90,7 @@ def describe_fetch(copy: Copy, fetched: FetchedObject, node: int, digest: int) -
         has_ignored_difference=fetched.traits.has_ignored_difference,
         needs_second_rendering=fetched.traits.needs_second_rendering,
         has_new_assets=fetched.traits.has_new_assets,
-        has_varying_urls=fetched.traits.has_varying_urls,
+        is_ttl_final=fetched.traits.is_ttl_final,
     )
 
 
@@ -147,6 +149,7 @@ class Checker:
         self._slab = edge.store.slab
         self._fetcher = fetcher
         self._node = node
+        self.header_changes = HeaderChanges()
         self._comparisons: dict[bytes, asyncio.Future[FetchedObject]] = {}
 
     def record_fetch(self, fetched: FetchedObject) -> None:
@@ -190,10 +193,35 @@ class Checker:
             is_discarded = result.status == HTTPStatus.OK and result.outcome == FetchOutcome.FAILED
             if is_discarded and not result.is_withdrawn:  # A purge may have intervened.
                 previous = read_copy(self._slab, found.handle)
-            return await self._describe(check, result, previous, comparison), exchange
+            received = read_lasting_headers(self._slab, result.handle)
+            fetched = await self._describe(check, result, previous, comparison)
+            if fetched.ttl_s and received:
+                fetched = self._compare_headers(fetched, received, exchange)
+            return fetched, exchange
         finally:
             if self._comparisons.get(check.key) is comparison:
                 del self._comparisons[check.key]
+
+    def _compare_headers(
+        self, fetched: Fetched, headers: dict[bytes, bytes], exchange: Exchange
+    ) -> Fetched:
+        """Add to the report about a stored page whether its headers differ from those of its
+        previous check. A changed header counts as an edit.
+        """
+        title = self._edge.sites.find_title(split_key(fetched.key).authority)
+        page, now_s = hash((fetched.key, fetched.variant)), monotonic()
+        started_s = now_s - exchange.duration_s
+        finding = self.header_changes.record_check(title, page, headers, started_s, now_s)
+        if finding.has_ignored_difference:
+            return fetched._replace(has_ignored_difference=True)
+        if not finding.is_changed:
+            return fetched
+        return fetched._replace(
+            outcome=Outcome.CHANGED if fetched.previous_born_s else fetched.outcome,
+            is_edited=True,
+            is_recurring=False,
+            needs_second_rendering=fetched.needs_second_rendering or finding.needs_second_check,
+        )
 
     async def _load_body(self, handle: int) -> None:
         """Read a page's cached body from the disk into memory before the page is fetched again,

@@ -64,6 +64,7 @@ class Observer:
         edge.queries.register(topics.HINT, self._record_hint)
         edge.queries.register(topics.OPENED, self._record_opened)
         edge.queries.register(topics.FIRST_VIEW, self._record_first_view)
+        edge.queries.register(topics.FILE_REMOVED, self._record_removed_file)
         edge.access.subscribe(pick=self.record_accesses)
 
     def index_sites(self) -> None:
@@ -144,6 +145,12 @@ class Observer:
     def _record_hint(self, query: Query[None]) -> None:
         for title in self.list_related(query.request.authority):
             self._relay.report_hint(title)
+
+    def _record_removed_file(self, query: Query[None]) -> None:
+        key = query.request.key
+        title = self._edge.sites.find_title(split_key(key).authority)
+        if title in self._watched:
+            self._report(title, Fetched(key, Outcome.UNUSABLE, has_new_assets=True))
 
     def _record_opened(self, query: Query[PageView]) -> None:
         key = query.request.key

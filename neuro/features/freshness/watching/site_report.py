@@ -149,7 +149,7 @@ def _find_exception(watcher: SiteWatcher) -> str:
         return ""
     return (
         "a new price or other number that is not saved through a node, because the site has "
-        "numbers that change repeatedly, like a counter"
+        "numbers that change repeatedly, like a counter; such pages keep their TTL"
     )
 
 

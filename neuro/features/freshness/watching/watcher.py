@@ -273,6 +273,8 @@ class SiteWatcher:
                 self._record_view(event, now_s)
             case Gap():
                 self._record_gap(now_s)
+            case Fetched(outcome=Outcome.UNUSABLE, has_new_assets=True):
+                self.plan.record_removed_file(now_s)
             case Fetched() if self._replaces_guess(event.key):
                 # A page's first view causes no `View` if the page is stored only afterwards, so
                 # this fetch must show the real host.
@@ -481,7 +483,7 @@ class SiteWatcher:
             return
         plan.pages.is_unpublished = plan.pages.is_list_urgent = False
         self._list_limit.charge(len(plan.pages.by_key), monotonic())
-        checked = plan.list_checked(plan.pages.by_key.values(), allows_all_stale=rules.allows_all)
+        checked = plan.list_checked(plan.pages.by_key.values())
         history = self._export_history().to_message(monotonic())
         self._parts.relay.publish(
             self.site.rules.title, checked._replace(rules_digest=rules.digest), history
@@ -610,7 +612,8 @@ class SiteWatcher:
         whether that concerns only this page.
 
         To find out, other pages are requested through the same node. If they are rejected too, the
-        node is assumed to be banned, and the site's background requests are paused.
+        node is banned or the site is private. The site's background requests are then paused, and
+        its copies are outdated.
         """
         host = self._parts.sender.open_host(self.site, refused.key)
         for control in self._choose_controls(refused):
@@ -620,6 +623,8 @@ class SiteWatcher:
             if not is_rejection(exchange.status):
                 await asyncio.sleep(CONFIRMATION_TURNS * find_gap_s(self.site, refused.key))
                 return True
+        if not host.pause.is_banned:
+            self.plan.record_refusal(monotonic())
         host.record_ban(rejection.status, rejection.retry_after_s)
         return False
 

@@ -116,7 +116,7 @@ class Watchers(Service):
         self._purges = purges
         self._comparer = comparer
         self.histories = Histories(edge.data_dir, edge.clock)
-        self._lists = Lists(checked, edge.get_sites, self.histories)
+        self.lists = Lists(checked, edge.get_sites, self.histories)
         self._checker = Checker(edge, fetcher, node)
         allowance = PageAllowance(count_cached=self._count_cached)
         self._parts = WatcherParts(
@@ -178,9 +178,10 @@ class Watchers(Service):
         self.sites.clear()
         self.sites.update({site.rules.title: site for site in sites if site.has_checks})
         self.observer.index_sites()
+        self._checker.header_changes.retain_sites(self._edge.sites.titles)
         if not self._edge.settings.lacks_revision:  # Otherwise, the sites are not known yet.
             self.histories.retain_sites(self._edge.sites.titles)
-        self._lists.retain_sites(self.sites)
+        self.lists.retain_sites(self.sites)
 
     def _open_sites(self) -> Iterator[None]:
         """Load all sites that have background checks, which must run even without visitors. Most
@@ -293,7 +294,7 @@ class Watchers(Service):
         # stored here and not by the site's watcher.
         if isinstance(event, Gap):
             self.histories.merge(title, SiteHistory.from_message(event.history, monotonic()))
-            self._lists.update(title)
+            self.lists.update(title)
         if (watcher := self.by_site.get(title)) is not None:
             watcher.apply(event)
 
@@ -304,7 +305,7 @@ class Watchers(Service):
         """
         if (site := self.sites.get(title)) is not None:
             self.histories.merge(title, SiteHistory.from_message(history, monotonic()))
-            self._lists.apply(site, checked, now_ms)
+            self.lists.apply(site, checked, now_ms)
 
     def describe_as_watcher(self, title: str, key: bytes) -> PageCheck | None:
         """Return when a page was last checked for changes and when it is due next, or None if this
@@ -316,7 +317,7 @@ class Watchers(Service):
 
     def execute(self, order: Order) -> None:
         """Remove this node's old cached copies of a page, after a newer version has been fetched.
-        Copies that already have the new body are kept.
+        Copies that already are that version are kept.
         """
         remove_other_copies(self._edge.store.slab, order.key, order.digest)
 
@@ -348,7 +349,7 @@ class Watchers(Service):
         has_ttl_left = report.expires_s > fetched.ended_s
         if has_ttl_left and not report.is_background and not is_document(report.content_type):
             age_s = fetched.ended_s - report.born_s
-            self._lists.record_revalidations(fetched.site.rules.title, report.weight, age_s)
+            self.lists.record_revalidations(fetched.site.rules.title, report.weight, age_s)
 
     def _find_delays(self, watcher: SiteWatcher) -> Delays:
         site, pages = watcher.site, watcher.plan.pages
@@ -358,7 +359,7 @@ class Watchers(Service):
             for other in filter(None, map(self.by_site.get, related))
             if other is not watcher and other.site.origins.own.url == site.origins.own.url
         )
-        return Delays(shared_s, self._lists.find_files_delay_s(site.rules.title))
+        return Delays(shared_s, self.lists.find_files_delay_s(site.rules.title))
 
     def _record_result(self, fetched: Fetched, is_changed: bool) -> None:
         if is_changed:

@@ -22,9 +22,9 @@ from neuro.engine.background_fetches import FetchResult
 from neuro.engine.cache import EntryMeta
 from neuro.engine.cache.http_messages import VARIANTS
 from neuro.engine.cache.key import primary_of, variant_key
-from neuro.engine.checked_pages import CheckedList, hash_variant
+from neuro.engine.checked_pages import CheckedList, NodeCutoffs, hash_variant
 from neuro.util.key_parts import split_key
-from tests.features.freshness.engine_model import Copy, Waiters, decide, is_outdated
+from tests.features.freshness.engine_model import Copy, decide, is_outdated
 from tests.features.freshness.sim.origin import FILES, TRANSLATION, Response, Url
 from tests.features.freshness.sim.scenario import DAY_S
 from tests.support.virtual_loop import START_S
@@ -183,9 +183,8 @@ class Engine:
         self._fetches: dict[bytes, asyncio.Future[Any]] = {}
         self._purged_fetches: set[bytes] = set()
         self._lists = defaultdict[int, CheckedList](CheckedList)
-        self._waiters = defaultdict[int, Waiters](Waiters)
 
-    def set_list(self, site_id: int, checked: CheckedList, _now_ms: int) -> None:
+    def set_list(self, site_id: int, checked: CheckedList, _now_ms: int, _own: NodeCutoffs) -> None:
         self._lists[site_id] = checked  # All nodes have the same clock.
 
     def remove_list(self, site_id: int) -> None:
@@ -224,12 +223,11 @@ class Engine:
         outcome = Outcome.HIT
         if stored is not None and self._find_fresh(key) is stored:
             response = stored.response
-        elif stored is not None and self._allow_expired(stored, is_crawler=is_crawler):
+        elif stored is not None and self._allow_expired(stored):
             response = stored.response
             outcome = Outcome.STALE
         else:
             response = await self._fetch_once(key)
-            self._waiters[self._find_site_id(key)].end(key)
         if (current := self._slab.objects.get(key)) is not None:
             flags = 0 if is_crawler else AccessFlag.OPEN
             self._node.record_access(
@@ -237,22 +235,23 @@ class Engine:
             )
         return response
 
-    def _allow_expired(self, stored: Stored, *, is_crawler: bool) -> bool:
-        """Return whether an expired or outdated response is served, and revalidate it if so."""
+    def _allow_expired(self, stored: Stored) -> bool:
+        """Return whether an expired response is served, and revalidate it if so."""
         if stored.status != 200:
             return False
         now_s = self._world.loop.time()
-        copy = self._describe_copy(stored)._replace(is_for_crawler=is_crawler)
+        copy = self._describe_copy(stored)
         site_id = self._find_site_id(stored.key)
         decision = decide(self._lists[site_id], copy, now_s)
+        if decision == ExpiryDecision.SERVE and self._slab.is_frozen:
+            decision = ExpiryDecision.BUDGET
         has_stale_period = self._world.scenario.cache_control == "stale-while-revalidate"
         is_in_stale_period = has_stale_period and self._world.wall_s() < stored.expires + DAY_S
         if is_in_stale_period and not self._is_outdated(stored):
             decision = ExpiryDecision.SERVE
-        if decision == ExpiryDecision.WAIT_IF_FEW:
-            return not self._waiters[site_id].try_begin(stored.key, now_s)
-        # The worst case of a staleness budget serves every expired response.
+        # The worst case of a recipe's budget serves every response whose TTL a rule has supplied.
         has_budget = self._world.scenario.has_staleness_budget and self._node.is_running
+        has_budget = has_budget and not copy.has_origin_ttl
         is_served = decision == ExpiryDecision.SERVE or (
             decision == ExpiryDecision.BUDGET and has_budget
         )
@@ -311,7 +310,10 @@ class Engine:
             url, self._node.number, is_check=False, validators=validators
         )
         if previous is not None and (response.status == 0 or response.status >= 500):
-            return previous.response  # The recipes have `stale_if_error`.
+            # The recipes have `stale_if_error`.
+            is_unreachable = response.status in (0, 502, 504)
+            may_serve = is_unreachable or not self._is_outdated(previous)
+            return previous.response if may_serve else response
         is_cacheable = response.status in (200, 302, 304) and not response.is_private
         if not is_cacheable:
             self._slab.delete(key)

@@ -4,7 +4,8 @@ That is the origin's true pages and its log, the cached copies, what visitors ge
 
 1. `deadline`: no healthy node serves an old copy after the deadline of `promise`.
 2. `noise`: like 1, in a run with noise or disruptive clients. They must not extend the deadline.
-3. `ttl`: any other change reaches visitors with the second view after the TTL.
+3. `ttl`: no view is older than the origin's TTL allows. If a rule has supplied the TTL, or the
+   origin allows stale responses, any change reaches visitors with the second view after it.
 4. `hits`: the listed pages are cached, and nothing but a change makes their visitors wait.
 5. `origin`: the pace and the budget hold, and checks cause no visitor an error.
 6. `status`: no view is older than the status has said, and its other values are true.
@@ -151,7 +152,7 @@ class Checkers:
 
     def _find_first_deadline_s(self, change: Change, node: Node, url: Url) -> float:
         return min(
-            self.promise.find_deadline_s(change, url, node.number, is_alone=True),
+            self.promise.find_deadline_s(change, url, node.number),
             self.promise.find_stated_deadline_s(change, url, node.number),
         )
 
@@ -209,22 +210,19 @@ class Checkers:
         text = f"node {node} serves {url} without change {change.revision} after "
         text += f"{at_s - change.ended_s:.1f} s"
         self.counts["old views"] += 1
-        is_late = at_s > promise.find_deadline_s(change, url, node, is_alone=visit.is_alone)
+        is_late = at_s > promise.find_deadline_s(change, url, node)
         is_later_than_stated = at_s > promise.find_stated_deadline_s(change, url, node)
-        # A crawler gets a page that is not checked once more.
-        has_one_more = visit.is_crawler and not (promise.is_checked(url) or url.path in FILES)
-        if (is_late or is_later_than_stated) and not (
-            has_one_more and self._is_first(change, visit)
-        ):
-            if is_late:
-                self.fail("noise" if scenario.noise or scenario.disruptions else "deadline", text)
-            if is_later_than_stated:
-                self.fail("status", f"{text}, but the status gave {change.stated_s} s")
+        if is_late:
+            self.fail("noise" if scenario.noise or scenario.disruptions else "deadline", text)
+        if is_later_than_stated:
+            self.fail("status", f"{text}, but the status gave {change.stated_s} s")
         is_after_ttl = at_s > change.ended_s + scenario.ttl_s + SEARCH_S
         can_store = not any(fault.node == node for fault in promise.list_faults(("frozen disk",)))
-        if is_after_ttl and can_store and self._changes_validators(change, url):
+        if is_after_ttl and can_store and promise.changes_validators(change, url):
             self.counts["views after the TTL"] += 1
-            if not self._is_first(change, visit):
+            if scenario.cache_control == "max-age":
+                self.fail("ttl", f"{text}, after the origin's TTL")
+            elif not self._is_first(change, visit):
                 self.fail("ttl", f"{text}, for the second time after the TTL")
 
     def _is_first(self, change: Change, visit: Visit) -> bool:
@@ -232,12 +230,6 @@ class Checkers:
         key = visit.node, visit.url, change.revision
         first_s = self._first_late_views_s.setdefault(key, visit.started_s)
         return visit.started_s <= first_s + _REVALIDATION_S
-
-    def _changes_validators(self, change: Change, url: Url) -> bool:
-        """Whether a revalidation shows a change. It trusts `ETag` and `Last-Modified`."""
-        if self._scenario.validators == "date":
-            return not change.kind.endswith(("menu", "price", "deployment"))
-        return self._scenario.validators != "constant" or url.path in FILES
 
     # ---------------------------------------------------------------- `hits`
 
@@ -248,7 +240,8 @@ class Checkers:
             return False
         is_fresh = visit.copy_age_s < scenario.ttl_s
         if url.path in FILES:
-            return is_fresh and not (promise.changes or promise.writes_s or self._may_differ)
+            has_cutoff = promise.changes or promise.writes_s or promise.list_faults(("ban",))
+            return is_fresh and not (has_cutoff or self._may_differ)
         is_changed = any(self._may_make_outdated(change, url) for change in promise.changes)
         if is_changed or scenario.lastmod == "regenerated" or not promise.is_checked(url):
             return False
@@ -256,7 +249,11 @@ class Checkers:
             return False
         if scenario.has_translations and url not in self._world.origin.checked_urls:
             return False  # Until its first check, a visitor's variant may count as the checked one.
-        return is_fresh or (visit.copy_age_s < _CHECKED_AGE_S_MAX and not promise.faults)
+        if promise.list_faults(("ban",)):  # The site may have become private.
+            return False
+        if is_fresh or scenario.cache_control == "max-age":
+            return is_fresh
+        return visit.copy_age_s < _CHECKED_AGE_S_MAX and not promise.faults
 
     @staticmethod
     def _may_make_outdated(change: Change, url: Url) -> bool:

@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from math import inf
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from tests.features.freshness.sim.origin import FILES, HOST
+from tests.features.freshness.sim.origin import FILES, HOST, SEARCH_S
 
 if TYPE_CHECKING:
     from tests.features.freshness.sim.origin import Url
@@ -49,9 +49,6 @@ class Visit(NamedTuple):
     node: int
     url: Url
     started_s: float
-    is_crawler: bool
-    is_alone: bool
-    """Whether fewer than two other clients were waiting on its node."""
     copy_age_s: float
     """The age of the node's copy before the request, or infinity if it had none."""
     has_waited: bool
@@ -136,26 +133,44 @@ class Promise:
 
     # ------------------------------------------------------------- deadlines
 
-    def find_deadline_s(self, change: Change, url: Url, node: int, *, is_alone: bool) -> float:
+    def find_deadline_s(self, change: Change, url: Url, node: int) -> float:
         """Return the time after which a node must not serve the old page, or else infinity."""
-        if self._is_exempt(change, url) or self._may_look_like_counter(change, url):
-            return inf
-        delay_s = self._find_delay_s(change, url, is_alone=is_alone) + self._find_wait_s(change)
+        if self._may_be_stored_again(change, url) or self._may_look_like_counter(change, url):
+            return self._find_expiry_s(change, url, node)
+        delay_s = self._find_delay_s(change, url) + self._find_wait_s(change)
         return inf if delay_s == inf else self._add_faults(change, url.path, node, delay_s)
 
     def find_stated_deadline_s(self, change: Change, url: Url, node: int) -> float:
         """Like `find_deadline_s`, by the time that the status has given."""
         is_detected = change.is_saved or self._shows_in_probes(change)
-        if not (is_detected and 0 < change.stated_s < inf) or self._is_exempt(change, url):
+        if not (is_detected and 0 < change.stated_s < inf):
             return inf
+        if self._may_be_stored_again(change, url):
+            return self._find_expiry_s(change, url, node)
         if change.has_stated_exception and self._may_look_like_counter(change, url):
-            return inf
+            return self._find_expiry_s(change, url, node)
         # The status does not allow for unlisted pages that are much slower, or not yet checked.
         is_estimate = "searches" in self._scenario.disruptions or not self._scenario.has_sitemap
         least_s = MINUTE_S if is_estimate else 0.0
         return self._add_faults(change, url.path, node, max(least_s, change.stated_s))
 
-    def _is_exempt(self, change: Change, url: Url) -> bool:
+    def _find_expiry_s(self, change: Change, url: Url, node: int) -> float:
+        """Return the time until which a cache without checks may serve the old page."""
+        scenario = self._scenario
+        has_budget = scenario.has_staleness_budget and not scenario.cache_control
+        if has_budget or scenario.cache_control == "stale-while-revalidate":
+            return inf
+        if not self.changes_validators(change, url):
+            return inf
+        return self._add_faults(change, url.path, node, scenario.ttl_s + SEARCH_S)
+
+    def changes_validators(self, change: Change, url: Url) -> bool:
+        """Whether a revalidation shows a change. It trusts `ETag` and `Last-Modified`."""
+        if self._scenario.validators == "date":
+            return not change.kind.endswith(("menu", "price", "deployment"))
+        return self._scenario.validators != "constant" or url.path in FILES
+
+    def _may_be_stored_again(self, change: Change, url: Url) -> bool:
         """Whether a visitor may have stored the old release again, during a rolling deployment."""
         return change.is_rolling and not self.is_checked(url, change)
 
@@ -171,11 +186,11 @@ class Promise:
             if other.revision < change.revision
         )
 
-    def _find_delay_s(self, change: Change, url: Url, *, is_alone: bool) -> float:
+    def _find_delay_s(self, change: Change, url: Url) -> float:
         """Return the time in the guide's table."""
         if not self._may_be_checked(url, change):
             return MINUTE_S
-        if is_alone and (self._is_site_wide(change) or self._is_dated(change, url)):
+        if self._is_site_wide(change) or self._is_dated(change, url):
             return MINUTE_S
         is_saved = change.is_saved and not self._are_writes_constant(change)
         if not self.is_sweep_complete(change.deficit_s, is_saved=is_saved):

@@ -6,7 +6,6 @@ import asyncio
 import contextlib
 import logging
 import sys
-from collections import Counter
 from dataclasses import replace
 from math import inf
 from random import Random
@@ -71,7 +70,6 @@ class World:
         """Whether no purge can be committed, although the nodes reach each other."""
         self.events: list[str] = []
         self.checkers = Checkers(self)
-        self._viewers = Counter[int]()
         self._tasks: set[asyncio.Task[Any]] = set()
 
     def wall_s(self) -> int:
@@ -174,13 +172,9 @@ class World:
         """Request a URL of the site, and let the checkers evaluate the response."""
         started_s, copy = self.loop.time(), node.engine.find_copy(url)
         age_s = inf if copy is None or copy.status != 200 else self.wall_s() - copy.born
-        # The guide lets a third visitor have an old page while two others wait on the same node.
-        is_alone = self._viewers[node.number] < 2
-        self._viewers[node.number] += 1
         response = await node.engine.view(url, client, is_crawler=is_crawler)
-        self._viewers[node.number] -= 1
         has_waited = self.loop.time() > started_s
-        visit = Visit(node.number, url, started_s, is_crawler, is_alone, age_s, has_waited)
+        visit = Visit(node.number, url, started_s, age_s, has_waited)
         self.checkers.check_view(visit, response)
 
     def write(self, node: Node) -> None:

@@ -6,9 +6,9 @@
 //! and none removes a cached response, so a forged one costs only a few background requests. There
 //! are two topics:
 //!
-//! - `hint`, without a payload: the origin has accepted an unsafe request, or has redirected a GET.
-//!   An unsafe request also counts if its client has left before the response. All sites send it,
-//!   because a headless CMS is another site than the one that it changes.
+//! - `hint`, without a payload: the origin has received an unsafe request, or has redirected a GET.
+//!   The result of an unsafe request does not matter, because an origin can store an edit and then
+//!   fail. All sites send it, because a headless CMS is another site than the one that it changes.
 //! - `opened`, with the client's hash: a logged-in user has opened a page of a site with checks.
 //!   The cache key in the message is the one that an anonymous visitor has for that page.
 //!
@@ -42,10 +42,10 @@ pub fn notify(input: *const Input, status: u16, header_lines: []const u8) void {
     }
 }
 
-/// Notify Python of a logged-in user's write request that the origin has received, but whose client
-/// has left before the response. For example, an editor closes the tab during a slow save. The
-/// origin usually completes such a request, although the node will not see its status.
-pub fn notifyAbandoned(input: *const Input) void {
+/// Notify Python of a logged-in user's write request that the origin has received, but to which the
+/// node has got no response. For example, a slow save times out, or the editor closes the tab. The
+/// origin usually completes such a request.
+pub fn notifyUnanswered(input: *const Input) void {
     if (input.isForPeer() or classification.isSafe(input.snapshot.request.head.method)) return;
     if (hasSession(input)) sendHint(input);
 }
@@ -85,12 +85,12 @@ fn hasSession(input: *const Input) bool {
     return false;
 }
 
-/// Whether a logged-in user's request has probably changed the site: a successful write request, or
-/// a GET that was redirected. Links can perform actions too. WordPress, for example, moves posts to
-/// the trash and switches themes with a link, and then redirects.
+/// Whether a logged-in user's request may have changed the site: a write request, or a GET that was
+/// redirected. Links can perform actions too. WordPress, for example, moves posts to the trash and
+/// switches themes with a link, and then redirects.
 fn isHint(request: *const Request, status: u16) bool {
     if (request.method == .get) return isRedirect(status);
-    return !classification.isSafe(request.head.method) and classification.isNonError(status);
+    return !classification.isSafe(request.head.method);
 }
 
 fn isRedirect(status: u16) bool {

@@ -10,7 +10,7 @@
 //!
 //! On a site with background checks, which poll the origin for changed pages,
 //! shared/checked_pages.zig decides first. A page that a check has found unchanged is served
-//! without a query, and costs no token.
+//! without a query, and costs no token, if a rule has supplied its TTL.
 //!
 //! Queries and routine reports are rate limited. That cannot cause too many outdated responses:
 //! without a query no expired response is served, and without a report no token is refunded.
@@ -24,6 +24,7 @@ const metadata = @import("../../http/caching/metadata.zig");
 const response_parser = @import("../../http/response_parser.zig");
 const object_layout = @import("../../arena/object_layout.zig");
 const body_disk_reads = @import("../../slab/body_disk_reads.zig");
+const sharing = @import("../../http/caching/sharing.zig");
 const prefetch_training_flags = @import("../../proxy/prediction/prefetch_training_flags.zig");
 const message_budgets = @import("../messages/message_budgets.zig");
 const python = @import("../messages/python.zig");
@@ -51,8 +52,7 @@ pub const Action = union(enum) {
     revalidate,
     query,
     /// Serve the expired response, with this reason in Cache-Status, and revalidate it in the
-    /// background. With the reason `stale_outdated`, no revalidation is started, because the site's
-    /// background checks will fetch the page anyway.
+    /// background.
     serve: Reason,
 };
 
@@ -63,10 +63,6 @@ pub const State = struct {
     /// Python's permission to serve the expired response. It is null if Python has declined or has
     /// not replied, so that the client must wait for the origin.
     reply: ?topics.StalePermission = null,
-    /// The ID of the site, if this client waits for the origin because the cached page predates a
-    /// change of that site. Only a few clients per site wait like this at a time, and further ones
-    /// get the old copy. The ID is needed to release this client's place.
-    waiting_site_id: ?u32 = null,
     /// How many fetches the report about this one stands for, since Python may get only a sample of
     /// them. It is 0 if this fetch is not reported.
     weight: u32 = 0,
@@ -205,7 +201,6 @@ pub fn decide(
     object: *Object,
 ) Scratch.Error!Action {
     const loop = input.loop();
-    if (state.waiting_site_id != null) return .revalidate;
     if (!try isEligible(input, scratch, object)) return .revalidate;
     const handle = loop.slab.handleOf(object);
     if (state.queried) |queried| {
@@ -213,7 +208,7 @@ pub fn decide(
         return if (is_same and state.reply != null) .{ .serve = .stale_by_budget } else .revalidate;
     }
     if (!try canRevalidateInBackground(input, cache, scratch)) return .revalidate;
-    if (decideOnChecked(state, input, object)) |action| return action;
+    if (decideOnChecked(input, object)) |action| return action;
     if (!input.snapshot.settings.has_staleness_budget) return .revalidate;
     if (!python.admit(input, &message_budgets.stale_queries)) return .revalidate;
     loop.shared.learned.stale_queries.add(handle);
@@ -224,24 +219,20 @@ pub fn decide(
 /// Decide whether to serve an expired response, using the results of the site's background checks,
 /// which poll the origin for changed pages. Returns null if these results allow no decision. The
 /// site's staleness budget, its general allowance for stale responses, then decides.
-fn decideOnChecked(state: *State, input: *const Input, object: *Object) ?Action {
+fn decideOnChecked(input: *const Input, object: *Object) ?Action {
     if (!input.snapshot.settings.has_checks) return null;
     const loop = input.loop();
+    // While the disk accepts no writes, a check cannot replace the copy.
+    if (!loop.slab.arena.probe.isWritable()) return null;
     const checked = &loop.shared.checked_pages;
-    const is_for_crawler = prefetch_training_flags.classifyClient(&input.snapshot.request) == .bot;
-    const request = describeRequest(object, loop.wall_s, is_for_crawler);
-    const decision = checked.decide(request, loop.now());
-    switch (decision) {
+    switch (checked.decide(describeRequest(object, loop.wall_s), loop.now())) {
         .budget => return null,
         .wait => return .revalidate,
-        .wait_if_few => if (checked.tryBeginWait(object.owner, input.id, loop.now_ms)) {
-            state.waiting_site_id = object.owner;
-            return .revalidate;
+        .serve => {
+            checked.recordServed(@intFromFloat(object.traits.fetch_time.microseconds()));
+            return .{ .serve = .stale_checked };
         },
-        .serve => {},
     }
-    checked.recordServed(@intFromFloat(object.traits.fetch_time.microseconds()));
-    return .{ .serve = if (decision == .serve) .stale_checked else .stale_outdated };
 }
 
 /// Whether an expired page may be served to this client without a revalidation, because the site's
@@ -253,32 +244,34 @@ pub fn isCheckedCurrent(
 ) Scratch.Error!bool {
     if (!try isEligible(input, scratch, object)) return false;
     const loop = input.loop();
-    const request = describeRequest(object, loop.wall_s, false);
+    const request = describeRequest(object, loop.wall_s);
     return loop.shared.checked_pages.decide(request, loop.now()) == .serve;
 }
 
 /// Build the input from which shared/checked_pages.zig decides whether an expired object may be
-/// served: its age at the Unix time `at_s`, whether the origin has set its TTL, and whether the
-/// client is a crawler. The result points into the object.
-pub fn describeRequest(
-    object: *const Object,
-    at_s: u64,
-    is_for_crawler: bool,
-) checked_pages.Request {
+/// served at the Unix time `at_s`. The result points into the object.
+pub fn describeRequest(object: *const Object, at_s: u64) checked_pages.Request {
     return .{
         .copy = .of(object),
         .age_s = @as(u32, @truncate(at_s)) -| object.born(),
-        .has_origin_ttl = isFromOrigin(metadata.readFreshnessSource(object.meta()) catch ""),
-        .is_for_crawler = is_for_crawler,
+        .has_supplied_ttl = hasSuppliedTtl(object),
     };
 }
 
-fn isFromOrigin(freshness_source: []const u8) bool {
-    if (std.mem.indexOf(u8, freshness_source, cache_control.rule_header) != null) return false;
-    for ([_][]const u8{ "s-maxage", "max-age", "expires" }) |name| {
-        if (std.mem.startsWith(u8, freshness_source, name)) return true;
-    }
-    return false;
+/// Whether a rule has supplied an object's TTL, as an estimate. The modes `cap` and `force` set a
+/// limit instead, as the origin's own headers do.
+fn hasSuppliedTtl(object: *const Object) bool {
+    const source = metadata.readFreshnessSource(object.meta()) catch "";
+    return sharing.isSetByRule(source) and
+        !std.mem.endsWith(u8, source, sharing.any_cookie_directive);
+}
+
+/// Return the longest time for which a page may be served without a revalidation.
+fn findLifetimeS(page: *const Object) u64 {
+    if (page.status() != 200) return 0;
+    const ttl_s: u64 = page.expires() -| page.born();
+    if (ttl_s > 0 and hasSuppliedTtl(page)) return std.math.maxInt(u64);
+    return ttl_s + page.staleWhileRevalidate();
 }
 
 /// Record Python's reply to the query whether an expired response may be served. `reply` is null
@@ -303,6 +296,7 @@ pub fn isEligible(input: *const Input, scratch: *Scratch, object: *Object) Scrat
     const settings = input.snapshot.settings;
     return (settings.has_staleness_budget or settings.has_checks) and
         isUsable(input.loop().slab, input.loop().shared, object) and
+        !input.loop().isOutdated(object) and
         input.from_peer.round_began_s == 0 and
         try coversClient(input, scratch) and
         try coversObject(input, scratch, object);
@@ -394,14 +388,9 @@ pub const Ending = struct {
     is_refused: bool,
 };
 
-/// At the end of a miss, report to Python whether its fetch has found changed content. If the
-/// client counted among the few that may wait for a changed page, also release its place. Call
-/// before the fetch is destroyed. Further calls do nothing.
+/// At the end of a miss, report to Python whether its fetch has found changed content. Call before
+/// the fetch is destroyed. Further calls do nothing.
 pub fn finish(state: *State, ending: Ending) void {
-    if (state.waiting_site_id) |site_id| {
-        ending.input.loop().shared.checked_pages.endWait(site_id, ending.input.id);
-    }
-    state.waiting_site_id = null;
     if (state.weight > 0) sendReport(state, ending);
     state.weight = 0;
 }
@@ -424,7 +413,11 @@ fn sendReport(state: *const State, ending: Ending) void {
     const is_page = current != null and current.?.traits.kind.is_page;
     // Background checks let a page be served long after its expiry, and compare the next version
     // with it, so it must not be evicted for having expired.
-    if (settings.has_checks and is_page) retain(ending.input, current.?);
+    if (settings.has_checks and is_page) {
+        retain(ending.input, current.?);
+        const checked = &ending.input.loop().shared.checked_pages;
+        checked.recordPage(current.?.owner, findLifetimeS(current.?));
+    }
     const is_optional = is_used and !is_required;
     const weight = if (is_optional) sampleResult(ending, finding, is_page) else state.weight;
     if (weight == 0) {

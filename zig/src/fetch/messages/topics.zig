@@ -64,6 +64,8 @@ pub const Message = union(enum) {
     opened: PageView,
     /// An anonymous client has viewed a public page that is not cached yet.
     first_view: PageView,
+    /// The origin has removed a cached file, to which cached pages may still refer.
+    file_removed,
     /// Query: choose the pages that a browser should prefetch from a page.
     speculation_rules: RulesRequest,
 

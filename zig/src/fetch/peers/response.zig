@@ -468,7 +468,6 @@ fn isOutdated(
     scratch: *Scratch,
     copy: *const Copy,
 ) Scratch.Error!bool {
-    if (!input.snapshot.settings.has_checks) return false;
     const is_known = copy.entry.flags & object_layout.flag_soft_purged != 0;
     if (is_known and self.source.?.operation != .lookup) return false;
     var temporary = scratch.*;

@@ -149,7 +149,7 @@ pub const Reason = enum {
     soft_purged,
     stale_by_budget,
     stale_checked,
-    stale_outdated,
+    file_removed,
 
     // A fetch does not store its response, or stores it in a special way.
     unkeyed_header,

@@ -115,12 +115,31 @@ async def checked_page_is_served_after_its_ttl_while_the_probes_succeed(run: Run
     assert await run.view(run.posts[0]) == HIT
     assert await run.view(TAG_PAGE) == FETCHED
     await sleep(70)
-    assert await run.view(TAG_PAGE, is_crawler=True) == HIT
+    assert await run.view(TAG_PAGE, is_crawler=True) == FETCHED
     run.origin.refuses_checks = True
-    await sleep(100)
-    assert await run.view(run.posts[1]) == HIT
-    await sleep(100)
-    assert await run.view(run.posts[2]) == FETCHED
+    await sleep(20)
+    assert await run.view(run.posts[1]) == FETCHED
+    await sleep(200)
+    assert await run.view(run.posts[1]) == FETCHED
+
+
+@script(ttl_s=60, cache_control="max-age", has_staleness_budget=True)
+async def checks_do_not_extend_the_ttl_of_the_origin(run: Run) -> None:
+    await run.start_and_settle()
+    run.edit(run.posts[0])
+    await sleep(61)
+    assert await run.view(run.posts[0]) == FETCHED
+
+
+@script(ttl_s=60, page_count=40, has_staleness_budget=True)
+async def page_whose_price_has_changed_keeps_its_ttl(run: Run) -> None:
+    prices = dict.fromkeys(["/", run.posts[-1]], 10)
+    run.origin.render_footer = lambda path: f"<b>{prices.get(path, 0)} EUR</b>"
+    await run.start_and_settle()
+    prices = dict.fromkeys(prices, 12)
+    await sleep(200)
+    assert await run.view(run.posts[-1]) == FETCHED
+    assert await run.view(run.posts[-2]) == HIT
 
 
 @script(ttl_s=60, allows_stale=False)

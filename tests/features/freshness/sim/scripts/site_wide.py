@@ -88,13 +88,13 @@ async def new_stylesheet_makes_all_pages_outdated_at_once(run: Run) -> None:
 
 
 @script(**LARGE)
-async def third_visitor_gets_the_old_page_and_causes_its_check(run: Run) -> None:
+async def concurrent_visitors_all_wait_for_outdated_pages(run: Run) -> None:
     await run.start_and_settle()
     run.edit(*run.pages, stylesheet="second")
     await run.wait_for_probe()
     await sleep(5)
     views = await asyncio.gather(*map(run.view, run.posts[-3:]))
-    assert views == [FETCHED, FETCHED, OLD]
+    assert views == [FETCHED] * 3
     await sleep(3)
     assert await run.view(run.posts[-1]) == HIT
 
