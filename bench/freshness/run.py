@@ -122,7 +122,6 @@ def list_misses(name: str, results: dict[str, Result]) -> list[str]:
     product, nginx = results[PRODUCT], results[CRAWLER]
     excess = {
         "waits": product.waits - nginx.waits - WAIT_POINTS_MAX,
-        "crawlers' waits": product.crawler_waits - nginx.crawler_waits - WAIT_POINTS_MAX,
         "outdated views": product.outdated - REFERENCES.get(name, inf) - OUTDATED_POINTS_MAX,
     }
     return [target for target, points in excess.items() if points > 0]

@@ -35,10 +35,10 @@ def test_text_that_changes_hourly_causes_requests_but_no_waits() -> None:
 
 def test_each_target_is_compared_with_its_own_reference() -> None:
     nginx = Result(waits=1, outdated=9, fetches=0, crawler_waits=3)
-    product = Result(waits=1.4, outdated=0.3, fetches=0, crawler_waits=3.6)
+    product = Result(waits=1.6, outdated=0.3, fetches=0, crawler_waits=3.6)
     results = {run.PRODUCT: product, run.CRAWLER: nginx}
-    assert run.list_misses("nasa", results) == ["crawlers' waits"]
-    assert run.list_misses("semicomplete", results) == ["crawlers' waits", "outdated views"]
+    assert run.list_misses("nasa", results) == ["waits"]
+    assert run.list_misses("semicomplete", results) == ["waits", "outdated views"]
 
 
 def test_only_browsers_that_load_assets_are_people() -> None:
