@@ -150,9 +150,7 @@ class NeuroCacheWithoutLearning(NeuroCache):
     name = "neurocache-plain"
     title = "NeuroCache, no learning"
     models = ()
-    rules = re.sub(
-        r"(?m)^(predictive_delivery|\[\[site.stale]]\noutdated_max) .*", "", NeuroCache.rules
-    )
+    rules = re.sub(r"(?m)^(predictive_delivery .*|\[\[site.stale]](\n.+)+)", "", NeuroCache.rules)
     sections = (
         "[prediction]\nenabled = false\ntraining = false\n"
         "[policy]\nonline_learning = false\nadaptive_ttl = false\n"

@@ -100,6 +100,16 @@ def is_eligible_for_staleness_budget(stored: BudgetCandidate, rules_digest: byte
     return result
 
 
+def has_origin_ttl(bytes_: bytes | str) -> bool:
+    """Whether the origin has stated the lifetime. One from a `cap` or `force` rule counts too,
+    because it is also a limit and not an estimate.
+
+    Calls `hasOriginTtl` in zig/src/http/caching/metadata.zig.
+    """
+    result: bool = call("has_origin_ttl", bytes_)
+    return result
+
+
 def is_static_type(media_type: bytes | str) -> bool:
     """Calls `isStaticType` in zig/src/http/caching/sharing.zig."""
     result: bool = call("is_static_type", media_type)

@@ -7,4 +7,4 @@ from __future__ import annotations
 
 from typing import Final
 
-INTERFACE_DIGEST: Final = 0xCCFD84F62919AEC8
+INTERFACE_DIGEST: Final = 0xDB8526DEDBC7E61D

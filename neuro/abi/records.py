@@ -673,6 +673,7 @@ class TtlActionMode(StrEnum):
     """An anonymous type of the Zig struct that has it."""
 
     DEFAULT = "default"
+    HEURISTIC = "heuristic"
     OVERRIDE = "override"
     CAP = "cap"
     FORCE = "force"
@@ -1272,6 +1273,14 @@ class OriginRoute(NamedTuple):
     origin_host: bytes | str
 
 
+class OriginTtlBudget(StrEnum):
+    """`OriginTtlBudget` in zig/src/rules/fetch_settings.zig."""
+
+    NONE = "none"
+    SOME_PATHS = "some-paths"
+    ALL_PATHS = "all-paths"
+
+
 class FetchSettings(NamedTuple):
     """`FetchSettings` in zig/src/rules/fetch_settings.zig."""
 
@@ -1288,6 +1297,7 @@ class FetchSettings(NamedTuple):
     is_behind_proxies: bool
     has_adaptive_ttl: bool
     has_staleness_budget: bool
+    origin_ttl_budget: OriginTtlBudget
     stale_reply_ms: int
     has_checks: bool
     fills_max: int

@@ -217,6 +217,7 @@ def build_fetch_settings(site: Site, settings: EdgeSettings) -> FetchSettings:
         is_behind_proxies=bool(settings.trusted_proxies),
         has_adaptive_ttl=site.has_adaptive_ttl,
         has_staleness_budget=site.has_staleness_budget,
+        origin_ttl_budget=site.stale_rules.origin_ttl_budget,
         stale_reply_ms=STALE_REPLY_MS,
         has_checks=site.has_checks,
         fills_max=settings.limits.fills_max,

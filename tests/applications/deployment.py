@@ -102,7 +102,7 @@ class Deployment(Installation):
         self.cms = Deployment(self._stack, f"cms.{self.host}")
         return self.cms
 
-    def start_nodes(self, recipe: str, count: int = 1) -> None:
+    def start_nodes(self, recipe: str, count: int = 1, rules: str = "") -> None:
         """Start the nodes. Several get network namespaces, so that they can be partitioned."""
         args = [f"--config={self.folder}/neurocache.toml", self._write_token()]
         options: dict[str, Any] = {"count": count, "memory": "128MiB", "program": PROGRAM}
@@ -116,7 +116,7 @@ class Deployment(Installation):
             options |= {"network": network, "has_tls": True}
             options["node_args"] = lambda node: _list_address_args(*network.hosts(node))
         self.cluster = Cluster(self.folder.parent, *args, **options)
-        config = self._start_recorder(origin_host, recipe)
+        config = self._start_recorder(origin_host, recipe) + rules
         if self.cms is not None:
             self.cms.cluster = self.cluster
             config += self.cms._start_recorder(origin_host, "wordpress")

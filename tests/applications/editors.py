@@ -285,7 +285,7 @@ GHOST = Application(
 
 
 def install_mediawiki(site: Deployment) -> None:
-    mediawiki_site.install_stock(site)
+    mediawiki_site.install_stock(site, "$wgUseCdn = true;")
     texts = {n: f"Words of story {n}. " * 99 + f"[[Story {(n + 1) % 99}]]" for n in range(99)}
     files = [str(site.write(f"texts/Story {n}", text)) for n, text in texts.items()]
     maintain(site, "importTextFiles.php", *files)

@@ -81,7 +81,7 @@ def test_uploaded_file_is_shared_and_cannot_run(instance: Instance) -> None:
     instance.send("/system/a.png")
     headers = instance.send("/system/a.png", Cookie="_mastodon_session=1")[1]
     assert instance.web.count(b"/system/a.png") == 1
-    assert "immutable" in headers["cache-control"]
+    assert "cache-control" not in headers
     assert headers["content-security-policy"].startswith("default-src 'none'")
 
 

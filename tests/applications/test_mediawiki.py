@@ -10,9 +10,11 @@ from typing import TYPE_CHECKING
 import httpx
 import pytest
 
+from neuro.features.advice.fixes import MEDIAWIKI_DIRECTIVES, make_fix
 from tests.applications.harness import Site, is_hit, read
 from tests.applications.mediawiki_site import LONG_PASSWORD, install_stock, maintain
 from tests.support.node_process import DEADLINE_S, wait_until
+from tests.support.program import PROGRAM
 
 if TYPE_CHECKING:
     from playwright.async_api import Browser, Page
@@ -140,6 +142,11 @@ def test_message_for_an_address_is_not_shown_to_other_readers(site: Site, uses_c
     reader = "127.0.7.77"
     trust = "$wgCdnServersNoPurge = ['127.0.0.1'];"
     install_stock(site, "".join(site.paste("php")) if uses_cdn else trust)
+    if not uses_cdn:
+        rule = make_fix("override_ttl", [MEDIAWIKI_DIRECTIVES])["lines"]
+        with (site.folder / "neurocache.toml").open("a") as config:
+            config.write("\n".join(["", *rule]))
+        site.run(*PROGRAM, "ctl", "config", "reload", f"--admin={site.node.admin}", "--timeout=60s")
     message = f"INSERT INTO user_newtalk (user_id, user_ip) VALUES (0, '{reader}')"
     maintain(site, "sql.php", "--query", message)
 

@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
+from neuro.features.advice.fixes import make_fix
 from tests.applications import editors, other_sites
 from tests.applications.deployment import Deployment, open_deployment
 from tests.applications.harness import LONG_S, PASSWORD, is_hit
@@ -29,10 +30,12 @@ def wait_until_warm(site: Deployment, page_count: int) -> None:
     wait_for(is_warm, f"{page_count} pages are cached")
 
 
-def test_plone_is_cached_after_the_first_view() -> None:
+def test_plone_is_cached_after_the_first_view_with_the_offered_rule() -> None:
+    """Plone sends an `Expires` in the past."""
+    rule = make_fix("override_ttl", ["max-age=0"])["lines"]
     with open_deployment() as site:
         other_sites.start_plone(site)
-        site.start_nodes("website")
+        site.start_nodes("website", rules="\n".join(rule))
         for path in other_sites.PLONE_PAGES:
             site.view(path).raise_for_status()
             site.view(path)  # A page that no sitemap lists is stored at its second view.

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 def test_pages_are_shared_only_by_anonymous_visitors(site: Site) -> None:
     site.start_nginx(
         f"server {{ listen 127.0.0.1:{site.port}; default_type text/html; add_header Vary Cookie; "
-        "add_header Cache-Control max-age=0; return 200 'Hello $cookie_user'; }"
+        "return 200 'Hello $cookie_user'; }"
     )
     assert "alice" in site.unshared("/", cookie="user=alice")
     assert site.shared("/") == "Hello "

@@ -99,9 +99,10 @@ async def test_editors_get_private_pages_and_anonymous_clients_share_the_cache(
     assert not is_hit(site.fetch(POST))
     site.shared(POST)
     stop(database)
-    assert site.fetch(POST, "PURGE", neurocache_purge_soft="1").status_code == 200
     assert site.fetch("/never-seen/").status_code == 500
     assert "Second title" in site.fetch(POST).text
+    assert site.fetch(POST, "PURGE", neurocache_purge_soft="1").status_code == 200
+    assert site.fetch(POST).status_code == 500
 
 
 async def test_block_editor_creates_uploads_edits_and_trashes(site: Site, browser: Browser) -> None:

@@ -39,7 +39,7 @@ def test_own_settings_take_precedence_and_cookie_lists_are_combined() -> None:
     """)
     assert not site.predictive_delivery and not site.compression.encodings
     assert site.key.cookies == ("django_language", "theme")
-    assert [rule.ttl_ms for rule in site.ttl] == [7_000, 3_600_000, *[300_000] * 3, 0]
+    assert [rule.ttl_ms for rule in site.ttl] == [7_000, *[300_000] * 3, 0]
     site = read_site('recipe = "mastodon"\nrequest_headers = [{ remove = ["X-Real-IP"] }]')
     assert site.request_headers[-1].remove == ("X-Real-IP",)
 

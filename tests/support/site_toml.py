@@ -13,6 +13,7 @@ from neuro.config.sites.site_value_types import OriginEntry
 from neuro.edge.sites.rule_table import Decision
 from neuro.edge.sites.site_rules import SiteRules
 from neuro.engine.internal_request_info import RequestInfo
+from neuro.features.advice.fixes import MEDIAWIKI_DIRECTIVES, make_fix
 from tests.support.edge import Edge
 
 _HEAD = '[[site]]\nhosts = ["site.test"]\norigins = ["http://unused"]\n'
@@ -43,6 +44,10 @@ async def reload_site(edge: Edge, text: str) -> None:
 
 FRESH = b"Cache-Control: max-age=600"
 TEXT = b"Content-Type: text/html"
+MEDIAWIKI_WITH_RULE = "\n".join(
+    ['recipe = "mediawiki"', *make_fix("override_ttl", [MEDIAWIKI_DIRECTIVES])["lines"]]
+)
+"""A wiki without `$wgUseCdn`, with the rule that the site test offers for it."""
 
 
 def site(**rules: Any) -> SiteConfig:

@@ -87,12 +87,13 @@ class OriginRequestRule(RequestRule):
 class TtlRule(ResponseRule):
     """TTL rules: how long responses stay fresh.
 
-    The first matching rule applies. Mode `default` sets a TTL if the
-    origin does not send one, `cap` limits the origin's TTL, and `override` replaces it, including
-    `no-cache`. These three never cache a response marked `private` or `no-store`, except as
-    described for `cache_control`. Mode `force` does, so use it only if every matching response is
-    the same for all users. `default` and `override` never store the response to a request with a
-    session cookie or credentials.
+    The first matching rule applies. Mode `default` sets a TTL if the origin sends neither one nor
+    `Pragma: no-cache`. `heuristic` does the same, except that a response with `Last-Modified` keeps
+    the TTL that the node derives from that date. `cap` limits the origin's TTL, and `override`
+    replaces it, including `no-cache`. These four never cache a response marked `private` or
+    `no-store`, except as described for `cache_control`. Mode `force` does, so use it only if every
+    matching response is the same for all users. `default`, `heuristic` and `override` never store
+    the response to a request with a session cookie or credentials.
 
     A response that a rule stores is fetched without the client's cookies and headers, except those
     in the cache key or in `Vary`. No mode except `cap` applies to a page whose
@@ -131,9 +132,9 @@ class TtlRule(ResponseRule):
         is_public=True,
     )
     mode: str = option(
-        choice("default", "cap", "override", "force"),
-        "How `ttl` is combined with the origin's TTL: as a fallback (`default`), an upper limit "
-        "(`cap`) or a replacement (`override`, `force`)",
+        choice("default", "heuristic", "cap", "override", "force"),
+        "How `ttl` is combined with the origin's TTL: as a fallback (`default`, `heuristic`), an "
+        "upper limit (`cap`) or a replacement (`override`, `force`)",
         default="default",
         is_public=True,
     )
@@ -192,6 +193,13 @@ class StaleRule(RequestRule):
         "`1/1000`",
         is_required=True,
         default=0,
+        is_public=True,
+    )
+    extends_origin_ttl: bool = option(
+        BOOLEAN,
+        "Also serve a response after a TTL that the origin has set. With `false`, as in the "
+        "recipes, that happens only if `policy.outdated_max` is set too",
+        default=True,
         is_public=True,
     )
 

@@ -14,7 +14,7 @@ from neuro.edge.browser_headers import BROWSER_HEADERS
 from tests.support.checked_lists import publish_list
 from tests.support.edge import poll_until, run_edge
 from tests.support.peer_cluster import SITE_KEY
-from tests.support.site_toml import FRESH, TEXT, read_site
+from tests.support.site_toml import FRESH, MEDIAWIKI_WITH_RULE, TEXT, read_site
 
 if TYPE_CHECKING:
     from tests.support.edge import Edge
@@ -454,7 +454,7 @@ async def test_request_for_a_missing_page_never_has_the_address_of_the_node(
     origin: ScriptedOrigin,
 ) -> None:
     echo(origin, b"referer", TEXT, PRIVATE, status=b"404 Not Found")
-    async with run_edge(origin.url, rules=read_site('recipe = "mediawiki"')) as edge:
+    async with run_edge(origin.url, rules=read_site(MEDIAWIKI_WITH_RULE)) as edge:
         await get_twice(edge, b"/backup", *BROWSER)
     assert list_sent(origin, b"x-forwarded-for") == [b"127.0.0.1"] * 2
 

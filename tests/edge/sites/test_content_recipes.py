@@ -13,8 +13,9 @@ from neuro.config.sites.recipe_detection import suggest_recipe
 from neuro.config.sites.recipes import RECIPES
 from neuro.edge.files.responses import TTL_S
 from neuro.engine.cache.purge_rule import parse_selector
+from tests.support.checked_lists import publish_list
 from tests.support.edge import run_edge
-from tests.support.site_toml import TEXT, read_site
+from tests.support.site_toml import MEDIAWIKI_WITH_RULE, TEXT, read_site
 from tests.support.video import MIB
 
 if TYPE_CHECKING:
@@ -35,13 +36,10 @@ Responses = dict[bytes, tuple[bytes, ...]]
 SHARED: dict[str, Responses] = {
     "website": {
         b"/wagtail/": (TEXT, b"Vary: Cookie"),
-        b"/express": (TEXT, ZERO),
-        b"/reordered": (TEXT, b"Cache-Control: Max-Age=0,must-revalidate,public"),
-        b"/app.js": (b"Content-Type: text/javascript", ZERO),
         b"/logo.png": (b"Content-Type: image/png",),
     },
     "ghost": dict.fromkeys((b"/a/", b"/tag/ghost/", b"/blog/", b"/blog/tag/email/"), (TEXT, ZERO)),
-    "wordpress": {b"/rocket/": (TEXT, b"Cache-Control: max-age=0", PAST), b"/blog/": (TEXT,)},
+    "wordpress": {b"/blog/": (TEXT,)},
     "mediawiki": dict.fromkeys(
         (b"/wiki/A", b"/index.php/Caf%C3%A9_(1)", b"/index.php?title=A"), WIKI
     ),
@@ -90,7 +88,8 @@ async def test_only_anonymous_public_responses_are_shared(
         await request.respond(b"%d" % next(serials), *responses[request.target])
 
     sessions = (b"Cookie: id=1", b"Cookie: csrftoken=1")
-    async with run_edge(origin.url, rules=read_site(f'recipe = "{recipe}"')) as edge:
+    rules = MEDIAWIKI_WITH_RULE if recipe == "mediawiki" else f'recipe = "{recipe}"'
+    async with run_edge(origin.url, rules=read_site(rules)) as edge:
         for target, lines in responses.items():
             origin.on(target.partition(b"?")[0])(respond)
             own = [
@@ -105,10 +104,7 @@ async def test_only_anonymous_public_responses_are_shared(
                 assert all(b"private" in (each.get(b"cache-control") or b"") for each in own)
 
 
-@pytest.mark.parametrize("recipe", CONTENT_RECIPES)
-async def test_past_expires_is_overridden_like_max_age_0(
-    origin: ScriptedOrigin, recipe: str
-) -> None:
+async def test_past_expires_is_overridden_like_max_age_0(origin: ScriptedOrigin) -> None:
     cases = {
         (b"Cache-Control: max-age=0",): True,
         (PAST,): True,
@@ -119,9 +115,10 @@ async def test_past_expires_is_overridden_like_max_age_0(
         (PAST, b"CDN-Cache-Control: max-age=0"): False,
         (PAST, b"Set-Cookie: session=1"): False,
     }
-    async with run_edge(origin.url, rules=read_site(f'recipe = "{recipe}"')) as edge:
+    async with run_edge(origin.url, rules=read_site('recipe = "ghost"')) as edge:
         for number, (lines, is_shared) in enumerate(cases.items()):
             path = b"/%d" % number
+            publish_list(edge, path)
             origin.gives(path, b"page", TEXT, *lines)
             for _ in range(2):
                 await edge.get(path)
@@ -208,7 +205,7 @@ async def test_wiki_article_is_revalidated_without_its_date(origin: ScriptedOrig
     async def _(request: OriginRequest) -> None:
         await request.respond(request.get(b"if-modified-since") or b"none", *WIKI)
 
-    async with run_edge(origin.url, rules=read_site('recipe = "mediawiki"')) as edge:
+    async with run_edge(origin.url, rules=read_site(MEDIAWIKI_WITH_RULE)) as edge:
         await edge.get(b"/wiki/A")
         await edge.get(b"/wiki/A")  # This waits until the copy is stored.
         await edge.service.purger.purge([parse_selector("all", "")], is_soft=True, actor="test")

@@ -18,6 +18,9 @@ if TYPE_CHECKING:
     from tests.support.scripted_origin import OriginRequest, ScriptedOrigin
 
 WEBSITE = 'recipe = "website"'
+OVERRIDE_PRIVATE = (
+    WEBSITE + '\nttl = [{ cache_control = ["private, max-age=0"], mode = "override", ttl = "5m" }]'
+)
 ENGLISH = b"Set-Cookie: django_language=en; Max-Age=31536000; Path=/"
 ANALYTICS = b"Set-Cookie: _fbp=fb.1.1700000000000.123456789"
 FRESH = b"Cache-Control: max-age=600"
@@ -38,10 +41,7 @@ async def expire(edge: Edge) -> None:
         (WEBSITE, (ENGLISH, ANALYTICS, b"Vary: Cookie")),
         ('recipe = "django"', (ENGLISH, b"Cache-Control: max-age=60")),
         ('recipe = "wordpress"', (b"Set-Cookie: pll_language=de; path=/; SameSite=Lax",)),
-        (
-            'recipe = "mediawiki"',
-            (ANALYTICS, b"Cache-Control: private, must-revalidate, max-age=0"),
-        ),
+        (OVERRIDE_PRIVATE, (ANALYTICS, b"Cache-Control: private, max-age=0")),
         ('key.ignored_cookies = ["ab_*"]', (b"Set-Cookie: ab_1=x", FRESH)),
     ],
 )
@@ -50,7 +50,7 @@ async def test_page_is_shared_without_its_cookies(
 ) -> None:
     origin.gives(b"/a", b"page", TEXT, *lines)
     async with run_edge(origin.url, rules=read_site(rules)) as edge:
-        if "mediawiki" in rules:
+        if rules == OVERRIDE_PRIVATE:
             await edge.get(b"/a?page=2")  # This response stays private.
         first, second = [await edge.get(b"/a?page=2") for _ in range(2)]
     assert b"hit" in second.cache_status and second.body == b"page"
@@ -152,7 +152,7 @@ async def test_collapsed_revalidated_and_stale_responses_have_no_cookie(
         assert b"fwd-status=304" in replies[-2].cache_status
         assert origin.counts[b"/"] == 2
         await expire(edge)
-        origin.gives(b"/", b"", ANALYTICS, status=b"503 Unavailable")
+        origin.gives(b"/", b"", ANALYTICS, status=b"502 Bad Gateway")
         replies.append(await edge.get(b"/"))
     assert {reply.body for reply in replies} == {b"page"}
     assert not list_cookies(*replies)

@@ -560,6 +560,8 @@ async def test_recipe_makes_no_site_worse(
     assert not sorted(violations), f"seed {seed}"
     for step, result in zip(steps, results, strict=True):
         assert recipe == "registry" or step.resource.kind != "file" or not result.is_bypassed
-    if read_site(f'recipe = "{recipe}"').checks.origin_percent:
+    # MediaWiki and Next.js state the TTL of their pages, and this origin does not.
+    has_checks = read_site(f'recipe = "{recipe}"').checks.origin_percent > 0
+    if has_checks and recipe not in ("mediawiki", "nextjs"):
         hits = (each for step, each in zip(steps, results, strict=True) if step.must_hit)
         assert any(each.is_hit for each in hits), "the recipe has cached no page"

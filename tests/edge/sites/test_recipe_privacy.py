@@ -19,7 +19,7 @@ import pytest
 
 from neuro.config.sites.recipes import RECIPES
 from tests.support.edge import run_edge
-from tests.support.site_toml import TEXT, read_site
+from tests.support.site_toml import MEDIAWIKI_WITH_RULE, TEXT, read_site
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Iterator, Sequence
@@ -234,7 +234,7 @@ async def check_headers(
 async def test_no_request_header_and_no_content_type_leaks_a_value(
     origin: ScriptedOrigin, recipe: str
 ) -> None:
-    site = read_site(f'recipe = "{recipe}"')
+    site = read_site(MEDIAWIKI_WITH_RULE if recipe == "mediawiki" else f'recipe = "{recipe}"')
     async with open_visits(origin, site) as visits:
         shared = []
         for path, media_type in itertools.product(list_paths(site), (*OTHER_TYPES, *API_TYPES[:1])):

@@ -22,6 +22,7 @@ from neuro.edge.engine_fetches import build_fetch_settings
 from neuro.edge.sites.cache_rules_hash import digest_rules
 from neuro.edge.sites.host_routing import encode_sites
 from neuro.edge.sites.site_policy_builder import make_policy, make_rules
+from neuro.edge.sites.stale_rules import StaleRules
 from neuro.server.edge_settings import make_edge_settings
 
 if TYPE_CHECKING:
@@ -127,6 +128,7 @@ def _compile_site(directory: Path, slice_bytes: int) -> tuple[bytes, list[bytes]
             rules_digest=digest_rules(site_settings, rules.config),
             has_adaptive_ttl=False,
             has_staleness_budget=True,
+            stale_rules=StaleRules((), default_one_in=1_000),
             has_checks=False,
             cdn_id=name,
         )

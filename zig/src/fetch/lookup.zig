@@ -339,7 +339,15 @@ pub fn findSpeculative(input: *const Input, scratch: *Scratch) Scratch.Error!?De
     const result = try findForBrowserPrefetch(input, scratch) orelse
         try findAndDecideFor(input, scratch, input.request.message);
     const object = result[0].object orelse return null;
+    if (!mayBrowserKeep(input, object)) return null;
     return if (browser_prefetch.mayReceive(&input.snapshot.request, object)) result else null;
+}
+
+/// Whether a browser may keep a prefetched page: either the origin's TTL allows that, or the
+/// operator has let the staleness budget extend the TTLs of the whole site.
+pub fn mayBrowserKeep(input: *const Input, page: *const Object) bool {
+    return input.snapshot.settings.origin_ttl_budget == .all_paths or
+        browser_prefetch.outlastsPrefetch(input.loop(), page);
 }
 
 pub const Decided = struct { Found, request_plan.Plan };

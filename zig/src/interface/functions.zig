@@ -40,6 +40,7 @@ const Scratch = @import("../http/scratch.zig").Scratch;
 pub const build_reply = caching_reply.build;
 pub const collapse_key = request_rules.collapseKey;
 pub const is_eligible_for_staleness_budget = staleness_budget.coversResponse;
+pub const has_origin_ttl = metadata.hasOriginTtl;
 pub const is_static_type = sharing.isStaticType;
 pub const has_csp_nonce = content_security.hasNonce;
 pub const list_causes = causes.list;

@@ -176,7 +176,8 @@ pub fn checkReuse(loop: *const LoopContext, request: *const Request, object: *Ob
     if (!audience_check.includes(loop, request, object)) return .undecided;
     if (object.state() != .live) return .undecided;
     if (browser_prefetch.isSpeculative(request) and
-        !browser_prefetch.mayReceive(request, object))
+        !(browser_prefetch.mayReceive(request, object) and
+            browser_prefetch.outlastsPrefetch(loop, object)))
     {
         return .undecided;
     }
@@ -204,7 +205,7 @@ fn mayForceRevalidation(request: *const Request, object: *const Object) bool {
 }
 
 /// Whether a request's range suggests that a file has grown since it was stored, as a live stream
-/// in one file does. This counts only if the TTL is a rule's guess, and not the origin's promise.
+/// in one file does. This counts only if the TTL is a guess, and not the origin's promise.
 pub fn mayHaveGrown(request: *const Request, object: *const Object) bool {
     if (request.method != .get or !request.has(.range)) return false;
     if (object.status() != 200 or object.traits.kind.is_page) return false;
@@ -212,9 +213,10 @@ pub fn mayHaveGrown(request: *const Request, object: *const Object) bool {
     if (object.etag().len == 0 and object.lastModified() == 0) return false;
     const length = if (SliceLayout.of(object)) |layout| layout.total_bytes else object.bodyLength();
     // An origin without ranges may ignore validators too, and send the file for each check.
-    return range.isPastEnd(request.value(.range), length) and
-        Lines.find(object.headers(), "accept-ranges") != null and
-        sharing.isSetByRule(metadata.readFreshnessSource(object.meta()) catch "");
+    if (!range.isPastEnd(request.value(.range), length)) return false;
+    if (Lines.find(object.headers(), "accept-ranges") == null) return false;
+    const provenance = metadata.readFreshnessSource(object.meta()) catch "";
+    return sharing.isSetByRule(provenance) or reuse.isHeuristic(provenance);
 }
 
 /// Whether this stale hit is dispatched, so that it opens the site and starts the revalidation.

@@ -32,6 +32,8 @@ pub const FetchSettings = struct {
     has_adaptive_ttl: bool,
     /// Whether Python decides about expired objects, and learns from every fetch.
     has_staleness_budget: bool,
+    /// Where that budget also extends a TTL that the origin has stated.
+    origin_ttl_budget: OriginTtlBudget,
     /// How long a request waits for the decision of the staleness budget.
     stale_reply_ms: u64,
     /// Whether background checks watch the site. shared/checked_pages.zig then applies.
@@ -40,6 +42,8 @@ pub const FetchSettings = struct {
     fills_max: u32,
     background_slots: BackgroundSlots,
 };
+
+pub const OriginTtlBudget = enum { none, some_paths, all_paths };
 
 /// How many more background revalidations a site may start. Python sends the limit.
 const BackgroundSlots = struct {

@@ -376,13 +376,16 @@ class SiteStaleness:
         if (pinned := self._registry.slab.acquire(key, touch=False)) is None:
             return None
         try:
-            if at_s < pinned.expires or self._has_failed(pinned):
+            if at_s < pinned.expires or self._has_failed(pinned) or self._is_ttl_final(pinned):
                 return None
             cached = _read_cached_copy(pinned)
             coverage = Coverage(budget, pinned.born, self._is_short_lived(pinned))
         finally:
             pinned.release()
         return coverage if budget.may_serve_stale(cached, at_s) else None
+
+    def _is_ttl_final(self, pinned: Object) -> bool:
+        return calls.has_origin_ttl(pinned.meta) and not self._rules.extends_origin_ttl(pinned.key)
 
     def _has_failed(self, pinned: Object) -> bool:
         pending = self._find_pending(pinned.key, pinned.born)
@@ -401,6 +404,8 @@ class SiteStaleness:
         return pinned.expires - arrived_s <= _SHORT_TTL_S
 
     def _is_eligible(self, pinned: Object) -> bool:
+        if self._is_ttl_final(pinned):
+            return False
         stored = BudgetCandidate(
             pinned.status,
             pinned.flags,

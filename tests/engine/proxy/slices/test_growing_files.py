@@ -213,7 +213,7 @@ def test_upload_in_progress_is_replaced_and_then_gets_the_full_ttl(
             file.modified_s = file.now_s
             file.pass_time(11)
             assert file.get(wanted)[2] == CONTENT[: file.length]
-        file.pass_time(60)
+        file.pass_time(2 * HOUR_S)  # A heuristic TTL grows with the age of the file.
         sent_bytes = file.sent_bytes
         assert file.read_ttl_s(wanted) >= 300
         assert file.sent_bytes == sent_bytes

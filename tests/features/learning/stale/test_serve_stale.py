@@ -122,6 +122,22 @@ async def test_stale_hit_is_immediate_and_revalidation_counts_outdated_responses
         assert (await edge.get(b"/a")).body == b"other"
 
 
+@pytest.mark.slow
+async def test_origins_ttl_is_final_on_the_paths_whose_rule_does_not_extend_it(
+    origin: ScriptedOrigin,
+) -> None:
+    Page(origin, b"/price")
+    rules = site(
+        stale=(
+            StaleRule(path=("/price",), outdated_max=ONE_IN, extends_origin_ttl=False),
+            StaleRule(outdated_max=ONE_IN),
+        )
+    )
+    async with trusting(origin, rules=rules, outdated_one_in=0) as edge:
+        for _ in range(10 * ONE_IN):
+            assert not await is_served_stale(edge, b"/price")
+
+
 @pytest.mark.extended
 async def test_charges_are_settled_although_a_flood_of_misses_is_only_sampled(
     origin: ScriptedOrigin,

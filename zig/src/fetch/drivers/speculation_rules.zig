@@ -23,6 +23,7 @@ const browser_support = @import("../../proxy/prediction/browser_support.zig");
 const message_budgets = @import("../messages/message_budgets.zig");
 const python = @import("../messages/python.zig");
 const failure = @import("../failure.zig");
+const lookup = @import("../lookup.zig");
 const topics = @import("../messages/topics.zig");
 const Entry = @import("../../http/caching/evaluation.zig").Entry;
 const Error = @import("../state/error.zig").Error;
@@ -295,6 +296,7 @@ fn listPredicted(
     for (file.predicted) |page| {
         if (references.items.len == predicted_pages_max) break;
         const object = browser_prefetch.findPage(input.loop(), page, false) orelse continue;
+        if (!lookup.mayBrowserKeep(input, object)) continue;
         if (object.bodyLength() > @min(left_bytes, browser_prefetch.page_bytes_max)) continue;
         left_bytes -= object.bodyLength();
         try scratch.append(&references, page.url);
@@ -309,7 +311,9 @@ fn listLinked(
 ) Scratch.Error![]const []const u8 {
     var references: std.ArrayList([]const u8) = .empty;
     for (file.linked) |page| {
-        if (browser_prefetch.findPage(input.loop(), page, file.may_be_stale) == null) continue;
+        const object = browser_prefetch.findPage(input.loop(), page, file.may_be_stale) orelse
+            continue;
+        if (!lookup.mayBrowserKeep(input, object)) continue;
         try scratch.append(&references, page.url);
     }
     return references.items;

@@ -210,6 +210,8 @@ pub fn decide(
     if (!try canRevalidateInBackground(input, cache, scratch)) return .revalidate;
     if (decideOnChecked(input, object)) |action| return action;
     if (!input.snapshot.settings.has_staleness_budget) return .revalidate;
+    const extends_origin_ttl = input.snapshot.settings.origin_ttl_budget != .none;
+    if (!extends_origin_ttl and metadata.hasOriginTtl(object.meta())) return .revalidate;
     if (!python.admit(input, &message_budgets.stale_queries)) return .revalidate;
     loop.shared.learned.stale_queries.add(handle);
     state.queried = .{ .handle = handle, .born_s = object.born() };
@@ -262,8 +264,7 @@ pub fn describeRequest(object: *const Object, at_s: u64) checked_pages.Request {
 /// limit instead, as the origin's own headers do.
 fn hasSuppliedTtl(object: *const Object) bool {
     const source = metadata.readFreshnessSource(object.meta()) catch "";
-    return sharing.isSetByRule(source) and
-        !std.mem.endsWith(u8, source, sharing.any_cookie_directive);
+    return sharing.isSetByRule(source) and !metadata.hasOriginTtl(object.meta());
 }
 
 /// Return the longest time for which a page may be served without a revalidation.

@@ -6,6 +6,7 @@
 const std = @import("std");
 const http_headers = @import("../headers.zig");
 const msgpack = @import("../../msgpack.zig");
+const sharing = @import("sharing.zig");
 const Scratch = @import("../scratch.zig").Scratch;
 
 const version = 5;
@@ -128,6 +129,16 @@ pub fn readFreshnessSource(bytes: []const u8) msgpack.Error![]const u8 {
     _ = try reader.arrayLength();
     try reader.skip(1 + std.meta.fieldIndex(Metadata, "freshness_source").?);
     return reader.string();
+}
+
+/// Whether the origin has stated the lifetime. One from a `cap` or `force` rule counts too, because
+/// it is also a limit and not an estimate.
+pub fn hasOriginTtl(bytes: []const u8) bool {
+    const source = readFreshnessSource(bytes) catch return true;
+    if (sharing.isSetByRule(source)) {
+        return std.mem.endsWith(u8, source, sharing.any_cookie_directive);
+    }
+    return http_headers.startsWithAny(source, &.{ "s-maxage", "max-age", "expires" });
 }
 
 /// Return `is_shared_by_rule` without decoding the other members.

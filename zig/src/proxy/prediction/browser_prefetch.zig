@@ -21,6 +21,7 @@ const char_scan = @import("../../http/char_scan.zig");
 const classification = @import("../../http/classification.zig");
 const head_writer = @import("../head_writer.zig");
 const http_headers = @import("../../http/headers.zig");
+const metadata = @import("../../http/caching/metadata.zig");
 const Headers = http_headers.Headers;
 const BuiltInReason = @import("../../rules/action.zig").BuiltInReason;
 const Lines = @import("../../http/response_parser.zig").Lines;
@@ -41,6 +42,8 @@ const Site = @import("../../rules/site_table.zig").Site;
 pub const tag = "\"neurocache\"";
 /// A larger page is not worth a prefetch: it is about 10 times the size of a compressed one.
 pub const page_bytes_max = 128 << 10;
+/// How long Chromium may show a prefetched page, whatever its Cache-Control says.
+const kept_s = 300;
 
 /// A browser would display any 2xx after the click, and canaries, alerts and load balancers count
 /// 4xx and 5xx as errors. A 300 without Location is neither, and is not followed.
@@ -202,6 +205,13 @@ pub fn mayReceive(request: *const Request, object: *Object) bool {
     if (request.has_session_cookie or request.has(.authorization)) return false;
     if (isForScript(request)) return false;
     return isWhole(object, "text/html") and object.bodyLength() <= page_bytes_max;
+}
+
+/// Whether the lifetime that the origin has stated for a page, if any, lasts as long as a browser
+/// keeps a prefetch.
+pub fn outlastsPrefetch(loop: *const LoopContext, object: *const Object) bool {
+    const usable_until_s = @as(u64, object.expires()) + object.staleWhileRevalidate();
+    return loop.wall_s + kept_s <= usable_until_s or !metadata.hasOriginTtl(object.meta());
 }
 
 /// Whether a cached object is a complete response with status 200, whose media type starts with

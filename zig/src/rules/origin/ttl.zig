@@ -34,7 +34,7 @@ const max_age_zero = Headers{ .lines = &.{.{ .name = "Cache-Control", .value = "
 
 /// `TtlRule` in neuro/config/sites/rules.py documents the modes.
 pub const Rule = struct {
-    mode: enum { default, override, cap, force },
+    mode: enum { default, heuristic, override, cap, force },
     ttl_s: u64,
     /// Whether the rule is skipped if Content-Type contradicts the extension of the path.
     checks_content_type: bool,
@@ -142,9 +142,14 @@ pub const Rule = struct {
         );
         if (forbidsSharing(&origin)) return null;
         // `no-cache` is a lifetime of 0, and does not restrict which clients get the response.
-        if (origin.isUnqualified(.no_cache) and self.mode != .override) return null;
+        // A rule that grants no time keeps it, because it also forbids stale responses.
+        const overrides_no_cache = self.mode == .override and self.mayExtendCaching();
+        if (origin.isUnqualified(.no_cache) and !overrides_no_cache) return null;
         const explicit_s = freshness.explicitLifetimeS(response, &origin, now_s);
-        if (self.mode == .default and explicit_s != null) return null;
+        if (self.mode == .default or self.mode == .heuristic) {
+            if (explicit_s != null or response.hasMember("pragma", "no-cache")) return null;
+        }
+        if (self.mode == .heuristic and hasSettledDate(response, now_s)) return null;
         if (self.mode == .cap and (explicit_s orelse 0) <= self.ttl_s) return null;
         const directive = if (origin.has(.s_maxage)) "s-maxage" else "max-age";
         const ttl_s = self.ttlFor(response, explicit_s, now_s);
@@ -171,6 +176,13 @@ fn isRecentlyModifiedFile(response: Headers, now_s: i64) bool {
     const date_s = response.singleDate("date", now_s) orelse now_s;
     // The clock of a network file system may be slightly ahead of the web server's.
     return @abs(date_s - modified_s) < writing_window_s;
+}
+
+/// Whether a response has a Last-Modified, and is not a file that may still be being written. The
+/// heuristic lifetime of such a file would be 0, so all viewers of a live segment would wait.
+fn hasSettledDate(response: Headers, now_s: i64) bool {
+    if (response.singleDate("last-modified", now_s) == null) return false;
+    return !isRecentlyModifiedFile(response, now_s);
 }
 
 /// Whether a response says `max-age=0` in the terms of HTTP/1.0. With Pragma, it says `no-cache`.
