@@ -24,6 +24,8 @@ DRUPAL_SETTING: Final = (
     "Performance, and clear Drupal's caches"
 )
 """Drupal marks all pages `private` until then. Browsers also use that age, so it is short."""
+MEDIAWIKI_SETTING: Final = "set `$wgUseCdn = true;` in `LocalSettings.php`"
+"""MediaWiki marks all pages `private` until then."""
 
 
 def is_drupal(headers: Iterable[tuple[bytes, bytes]]) -> bool:

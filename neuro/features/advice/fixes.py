@@ -4,7 +4,8 @@ Two rules remove cookies from the origin request, and a recipe lets sessions byp
 other two need the site test, whose evidence no client can forge: one puts a cookie in the cache
 key, and one gives anonymous requests a TTL. Never add a rule that ignores a cookie, strips
 `Set-Cookie`, overrides `private` or gives sessions a TTL: incomplete evidence would then share a
-user's page.
+user's page. The one exception is MediaWiki's default header, which is known not to mean that an
+article is personal.
 """
 
 from __future__ import annotations
@@ -46,8 +47,18 @@ _TOO_MANY_COOKIES: Final = "there are too many cookies to rule out a session"
 _REVALIDATION_DIRECTIVES: Final = frozenset(
     b"max-age=0 must-revalidate no-cache no-transform proxy-revalidate public s-maxage=0".split()
 )
-_OVERRIDE_RULE: Final = {"mode": "override", "ttl": "5m", "stale_if_error": "1d"}
-"""The values of the content recipes."""
+MEDIAWIKI_DIRECTIVES: Final = "private, must-revalidate, max-age=0"
+"""What MediaWiki sends with every page unless `$wgUseCdn` is set."""
+_MEDIAWIKI_EXCEPTIONS: Final = (
+    {"path": ["*:*", "*&*", "*/api.php*", "*/img_auth.php*", "*/rest.php*", "*/thumb*.php*"]},
+    {"path": ["*/load.php", "/resources/*", "/skins/*", "/extensions/*", "*/images/*"]},
+    {"query": ["title=*:*", "title=*&*"]},
+    {"query": ["action", "curid", "diff", "oldid", "search", "veaction"]},
+)
+"""Actions, special pages and scripts need the reader's address, which a rule that overrides
+`private` hides. The namespace of special pages is translated, so this excludes all titles with a
+colon or an HTML entity.
+"""
 _HASHED_NAME: Final = re.compile(r"[0-9a-f]{16}", re.IGNORECASE)
 _STATIC_FILE: Final = re.compile(
     r".+\.(?P<extension>css|m?js|wasm|woff2?|[ot]tf|eot|avif|gif|ico|jpe?g|png|svg|webp)"
@@ -105,8 +116,13 @@ def find_key_cookie_veto(names: Sequence[str], set_cookies: Iterable[bytes]) -> 
 
 
 def find_revalidation_directives(lines: Headers) -> str:
-    """Return a `Cache-Control` that only requires revalidation, or else an empty string."""
+    """Return a `Cache-Control` that only requires revalidation, or else an empty string.
+
+    `lines` are those of responses without a TTL, so an `Expires` among them is in the past.
+    """
     directives = dict.fromkeys(each.lower() for each in lines.list_members(b"cache-control"))
+    if not directives and lines.get(b"expires") is not None:
+        return "max-age=0"
     if not directives.keys() <= _REVALIDATION_DIRECTIVES:
         return ""
     return b", ".join(directives).decode()
@@ -234,7 +250,24 @@ def make_fix(rule: AdviceRule, values: list[str]) -> AdviceFix:
 
 
 def _make_ttl_rule(cache_controls: Sequence[str]) -> dict[str, object]:
-    return {"content_types": ["text/html"], "cache_control": list(cache_controls), **_OVERRIDE_RULE}
+    rule: dict[str, object] = {
+        "content_types": ["text/html"],
+        "cache_control": list(cache_controls),
+    }
+    if MEDIAWIKI_DIRECTIVES in cache_controls:
+        # The node removes the restrictions before it stores a page, and a 304 updates that copy.
+        rule["cache_control"] = [*cache_controls, "max-age=0"]
+        rule["status"] = [200]
+        rule["unless"] = copy.deepcopy(list(_MEDIAWIKI_EXCEPTIONS))
+    return rule | {"mode": "override", "ttl": "5m", "published_only": True}
+
+
+def _format_setting(key: str, value: Any) -> list[str]:
+    if key != "unless":
+        return [f"{key} = {json.dumps(value)}"]
+    conditions = (item for table in value for item in table.items())
+    tables = (f"    {{ {name} = {json.dumps(patterns)} }}," for name, patterns in conditions)
+    return ["unless = [", *tables, "]"]
 
 
 def _format_rule(rule: AdviceRule, values: Sequence[str]) -> list[str]:
@@ -242,7 +275,7 @@ def _format_rule(rule: AdviceRule, values: Sequence[str]) -> list[str]:
         return ["[site.key]", f"cookies = {json.dumps(values)}"]
     if rule == "override_ttl":
         settings = _make_ttl_rule(values).items()
-        return ["[[site.ttl]]", *(f"{key} = {json.dumps(value)}" for key, value in settings)]
+        return ["[[site.ttl]]", *(line for each in settings for line in _format_setting(*each))]
     setting = f"{rule} = {json.dumps(values[0] if rule == 'recipe' else values)}"
     if rule == "remove_cookies":
         return ["[[site.request_headers]]", 'methods = ["GET"]', setting]

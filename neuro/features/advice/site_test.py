@@ -3,10 +3,10 @@
 It needs no node. The dashboard, `ctl site add`, `config init`, `serve --origin` and `doctor` all
 call `run_site_test`.
 
-A recipe is selected only on positive evidence: the front page is public, the recipe caches a page
-that is the same for both visitors, and it would share no tested page that is not. A comparison that
-fails is an objection too. If a page depends on a request header that the recipe would remove, the
-recipe comes with the setting that keeps the versions apart, or is not selected.
+A recipe is selected only on positive evidence: the front page is public, a page is the same for
+both visitors and lacks at most a TTL, and the recipe would share no tested page that differs. A
+comparison that fails is an objection too. If a page depends on a request header that the recipe
+would remove, the recipe comes with the setting that keeps the versions apart, or is not selected.
 
 A site without a host name of its own adopts the public URL that its sitemap or a redirect names.
 
@@ -26,7 +26,7 @@ from http import HTTPStatus
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from neuro.config.sites.recipe_detection import GENERAL_RECIPE
+from neuro.config.sites.recipe_detection import GENERAL_RECIPE, MEDIAWIKI_SETTING
 from neuro.config.sites.recipe_merge import PLACEHOLDER_KEYS
 from neuro.config.sites.recipes import RECIPES
 from neuro.config.sites.schema import DEFAULT_HOST
@@ -74,9 +74,18 @@ _KEY_COOKIES: Final = (
     "such as a language, and never a login."
 )
 _OVERRIDE_TTL: Final = (
-    "Cache pages with `Cache-Control: {value}` for 5 minutes, although the origin asks for "
-    f"revalidation. A change can take that long to appear. {wording.TTL_RISK}"
+    "To cache them, {remedy}. If you cannot change the origin, this rule caches pages with "
+    "`Cache-Control: {value}` for 5 minutes, although the origin forbids that. A changed or "
+    "withdrawn page is then served until the node notices the change, which can take longer. "
+    f"{wording.TTL_RISK}"
 )
+_SEND_TTL: Final = "make the origin send `CDN-Cache-Control: max-age=600` with public pages"
+_REMOVE_PLUGIN_TTL: Final = (
+    "remove the setting that adds this header, such as a cache plugin's `ExpiresByType text/html` "
+    "in `.htaccess`"
+)
+_TTL_REMEDIES: Final = {"mediawiki": MEDIAWIKI_SETTING, "wordpress": _REMOVE_PLUGIN_TTL}
+"""By recipe, the change at the origin that makes its pages cacheable, if not `_SEND_TTL`."""
 _NO_SITEMAP: Final = (
     "No sitemap lists pages of this host that `robots.txt` allows, so most are cached only at "
     "their second view."
@@ -273,11 +282,12 @@ def _evaluate(own: Trial, suggested: str, visits: Visits, listing: Listing) -> S
         findings.append(_make_finding("no-sitemap", [], _NO_SITEMAP, _ADD_SITEMAP))
     if listing.problem is ListingProblem.FAILED:
         findings.append(_make_finding("no-listing", [], _NO_LISTING, _REPEAT_TEST))
+    cacheable = cached + _list_without_ttl(trial, pages)
     return {
         "error": "",
         "is_unreachable": False,
         "recipe": trial.config.recipe or "",
-        "requirement": _find_requirement(cached) if trial.config.recipe else None,
+        "requirement": _find_requirement(cacheable) if trial.config.recipe else None,
         "summary": _summarize(own, trial, pages),
         "limits": _LIMITS if trial.config.recipe else "",
         "adoption": None,
@@ -304,9 +314,24 @@ def _find_requirement(cached: Sequence[ComparedPage]) -> SiteRequirement | None:
 def _has_evidence(
     trial: Trial, pages: Sequence[ComparedPage], findings: Sequence[SiteTestFinding]
 ) -> bool:
-    """Whether a page is the same for both visitors, and is cached at least with an offered rule."""
-    has_offer = any(finding["fix"] for finding in findings)
-    return has_offer or any(_is_cached(trial, page) and not page.is_personal for page in pages)
+    """Whether a page is the same for both visitors, and is cached at least with an offered rule or
+    with a TTL from the origin.
+    """
+    if any(finding["fix"] for finding in findings):
+        return True
+    if any(_is_cached(trial, page) and not page.is_personal for page in pages):
+        return True
+    # The recipe shares none of the tested pages, so all must be safe to share in place of others.
+    if any(page.is_personal or _describe_without_remedy(page) for page in pages):
+        return False
+    return bool(_list_without_ttl(trial, pages))
+
+
+def _list_without_ttl(trial: Trial, pages: Sequence[ComparedPage]) -> list[ComparedPage]:
+    """Return the pages that the site would cache if the origin gave them a TTL."""
+    uncached = (page for page in pages if not _is_cached(trial, page))
+    causes = ((page, _find_obstacle(trial, page).cause) for page in uncached)
+    return [page for page, cause in causes if cause == "no-ttl" or _is_wiki(trial, cause)]
 
 
 def _choose_recipe(own: Trial, suggested: str, pages: Sequence[ComparedPage]) -> Trial:
@@ -450,9 +475,14 @@ def _explain_uncached(
             finding["action"] = wording.UNSTABLE_WITH_COOKIE
         elif cause == "no-ttl" and not trial.config.recipe:
             finding["action"] = wording.SET_TTL
-        elif offers_rules and cause in ("set-cookie", "no-ttl"):
+        elif offers_rules and (cause in ("set-cookie", "no-ttl") or _is_wiki(trial, cause)):
             finding = _offer_rule(trial, pages, finding, lines[cause])
         yield finding
+
+
+def _is_wiki(trial: Trial, cause: str) -> bool:
+    """Whether the cause may be only that MediaWiki runs without `$wgUseCdn`."""
+    return cause == "private" and trial.config.recipe == "mediawiki"
 
 
 def _find_obstacle(trial: Trial, page: ComparedPage) -> _Obstacle:
@@ -481,7 +511,7 @@ def _find_obstacle(trial: Trial, page: ComparedPage) -> _Obstacle:
         return _Obstacle("csp-nonce")
     if page.difference is not Difference.NONE:
         return _Obstacle("unstable")
-    return _Obstacle("no-ttl", received.only({b"cache-control"}))
+    return _Obstacle("no-ttl", received.only({b"cache-control", b"expires"}))
 
 
 def _list_names(cause: str, lines: Headers) -> list[str]:
@@ -505,8 +535,12 @@ def _offer_rule(
         veto = veto or fixes.find_key_cookie_veto(values, lines.get_all(b"set-cookie"))
     else:
         rule = "override_ttl"
-        values = [fixes.find_revalidation_directives(lines)]
-        action = _OVERRIDE_TTL.format(value=values[0])
+        if _is_wiki(trial, finding["cause"]):
+            values = [fixes.MEDIAWIKI_DIRECTIVES]
+        else:
+            values = [fixes.find_revalidation_directives(lines)]
+        remedy = _TTL_REMEDIES.get(trial.config.recipe or "", _SEND_TTL)
+        action = _OVERRIDE_TTL.format(remedy=remedy, value=values[0])
         if not values[0]:
             return finding
     settings = fixes.add_rule({}, rule, values)
@@ -530,7 +564,7 @@ def _find_rule_veto(
     for page in gained:
         if page.has_token:
             return f"`{_show(page)}` has a CSRF token"
-        if page.difference is not Difference.NONE:
+        if page.is_personal:
             return f"`{_show(page)}` differed between two visitors"
         if page.dependencies:
             return f"`{_show(page)}` depends on {page.dependencies[0].description}"

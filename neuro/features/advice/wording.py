@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from typing import TYPE_CHECKING, Final
 
-from neuro.config.sites.recipe_detection import DRUPAL_SETTING
+from neuro.config.sites.recipe_detection import DRUPAL_SETTING, MEDIAWIKI_SETTING
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -30,7 +30,7 @@ SET_TTL: Final = (
 ACTIONS: Final = {
     "private": (
         "They cannot be shared. Only the application can change that, for anonymous users. If it "
-        f"is Drupal, {DRUPAL_SETTING}."
+        f"is Drupal, {DRUPAL_SETTING}. If it is MediaWiki, {MEDIAWIKI_SETTING}."
     ),
     "unstable": "They cannot be shared, unless the application loads the changing part separately.",
     "set-cookie": "Make the application set cookies only when needed, such as at the login.",

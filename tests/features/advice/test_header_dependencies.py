@@ -170,7 +170,9 @@ async def test_page_that_keeps_changing_after_two_equal_responses_gets_no_recipe
 
 async def test_no_rule_is_offered_for_a_page_with_a_dependency() -> None:
     test = await check(make_render("User-Agent", "Mobile", "Cache-Control: no-cache"))
-    assert not test["recipe"] and "`/b` depends on the device" in describe(test)
+    assert not any(finding["fix"] for finding in test["findings"])
+    assert "`/b` depends on the device" in describe(test)
+    assert test["requirement"] and test["requirement"]["settings"] == {"key": {"device": True}}
 
 
 CLIENTS = [

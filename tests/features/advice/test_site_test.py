@@ -161,11 +161,31 @@ async def test_a_form_with_its_own_cookie_leaves_the_other_pages_cached() -> Non
     assert (finding["cause"], finding["paths"], finding["fix"]) == ("unstable", ["/contact"], None)
 
 
-async def test_a_recipe_that_hides_the_address_may_cache_pages_that_show_it() -> None:
-    generator = '<meta name="generator" content="MediaWiki 1.39">'
-    line = "Cache-Control: private, must-revalidate, max-age=0"
-    test = await check(lambda sent: [generator + read_address(sent), line])
-    assert (test["recipe"], list_cached(test)) == ("mediawiki", list(PATHS))
+@pytest.mark.parametrize(
+    ("generator", "line", "recipe", "remedy"),
+    [
+        ("MediaWiki", "Cache-Control: private, must-revalidate, max-age=0", "mediawiki", "UseCdn"),
+        ("WordPress", "Cache-Control: max-age=0", "wordpress", "ExpiresByType"),
+        ("Express", "Cache-Control: public, max-age=0", "website", "CDN-Cache-Control"),
+        ("Astro", "Cache-Control: public,max-age=0,must-revalidate", "website", "CDN-Cache"),
+        ("Plone", "Expires: Sat, 1 Jan 2000 00:00:00 GMT", "website", "CDN-Cache-Control"),
+    ],
+)
+async def test_default_headers_get_a_recipe_the_fix_at_the_origin_and_a_rule(
+    generator: str, line: str, recipe: str, remedy: str
+) -> None:
+    def render(sent: RecordedRequest) -> list[str]:
+        # The rule for MediaWiki hides the address, so its pages may show it.
+        address = read_address(sent) if recipe == "mediawiki" else ""
+        return [f'<meta name="generator" content="{generator} 1">{address}', line]
+
+    test = await check(render)
+    (finding,) = test["findings"]
+    assert (test["recipe"], list_cached(test)) == (recipe, [])
+    assert remedy in finding["action"] and "withdrawn page" in finding["action"]
+    assert finding["fix"] is not None
+    assert tomllib.loads("\n".join(finding["fix"]["lines"]))["site"] == finding["settings"]
+    assert list_cached(await check(render, recipe=recipe, **finding["settings"])) == list(PATHS)
 
 
 async def test_cached_pages_that_differ_get_a_warning() -> None:
