@@ -150,10 +150,12 @@ def test_message_for_an_address_is_not_shown_to_other_readers(site: Site, uses_c
     message = f"INSERT INTO user_newtalk (user_id, user_ip) VALUES (0, '{reader}')"
     maintain(site, "sql.php", "--query", message)
 
+    site.fetch("/")  # Its redirect publishes the main page.
     transport = httpx.HTTPTransport(local_address=reader, verify=False)
     with httpx.Client(transport=transport, timeout=DEADLINE_S) as client:
         assert f"User_talk:{reader}" in client.get(f"{site.url}/wiki/Special:Version").text
         assert client.get(f"{site.url}/wiki/Main_Page").status_code == 200
+    wait_until(lambda: is_hit(site.fetch("/wiki/Main_Page")), "the page is cached")
     assert not any(reader in page for page in site.cached("/wiki/Main_Page"))
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import TYPE_CHECKING
 
 import pytest
@@ -30,16 +31,19 @@ def wait_until_warm(site: Deployment, page_count: int) -> None:
     wait_for(is_warm, f"{page_count} pages are cached")
 
 
-def test_plone_is_cached_after_the_first_view_with_the_offered_rule() -> None:
+def test_plone_is_cached_with_the_offered_rule() -> None:
     """Plone sends an `Expires` in the past."""
     rule = make_fix("override_ttl", ["max-age=0"])["lines"]
     with open_deployment() as site:
         other_sites.start_plone(site)
         site.start_nodes("website", rules="\n".join(rule))
+
+        def is_cached(path: str) -> bool:
+            return is_hit(site.view(path).raise_for_status())
+
+        # Without a sitemap, a page is stored once the node has read a link to it.
         for path in other_sites.PLONE_PAGES:
-            site.view(path).raise_for_status()
-            site.view(path)  # A page that no sitemap lists is stored at its second view.
-            assert is_hit(site.view(path)), path
+            wait_until(partial(is_cached, path), f"{path} is cached")
         alice = site.open_client()
         alice.auth = ("alice", PASSWORD)
         assert alice.get("/stories/secret").is_success
