@@ -7,4 +7,4 @@ from __future__ import annotations
 
 from typing import Final
 
-INTERFACE_DIGEST: Final = 0xDB8526DEDBC7E61D
+INTERFACE_DIGEST: Final = 0x4D5816B8530C0188

@@ -1651,7 +1651,6 @@ class CheckedUpdate(NamedTuple):
     site_wide_cutoff_ms: int
     settings_cutoff_ms: int
     pages: bytes | str
-    is_partial: bool
 
 
 class RobotsRule(NamedTuple):

@@ -119,7 +119,7 @@ class CheckedPages:
             is_change_applied=checked.is_change_applied,
         )
         update = CheckedUpdate(
-            now_ms, cutoffs, own.site_wide_ms, own.settings_ms, checked.pages, checked.is_partial
+            now_ms, cutoffs, own.site_wide_ms, own.settings_ms, checked.pages
         )
         try:
             calls.set_checked_pages(self._engine, site_id, update)

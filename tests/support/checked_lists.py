@@ -15,13 +15,13 @@ if TYPE_CHECKING:
     from tests.support.edge import Edge
 
 
-def publish_list(edge: Edge, *paths: bytes, is_partial: bool = False) -> None:
+def publish_list(edge: Edge, *paths: bytes) -> None:
     """Give the engine the pages that the site's background checks request."""
     flags = {"is_ttl_final": False, "is_stable": True}
     pages = (
         encode_page(hash_key(SITE_KEY + path), cutoff_ms=0, variant=None, **flags) for path in paths
     )
-    checked = CheckedList(pages=b"".join(pages), is_partial=is_partial)
+    checked = CheckedList(pages=b"".join(pages))
     [title] = edge.service.sites.titles
     site_id = edge.service.sites.find_id(title)
     CheckedPages(edge.service.engine).set_list(site_id, checked, 0)

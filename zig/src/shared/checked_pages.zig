@@ -57,14 +57,6 @@ pub const FileUse = enum {
     newly_used,
 };
 
-/// Whether the checks of a site request a URL.
-pub const Listing = enum {
-    listed,
-    unlisted,
-    /// The list lacks the URL, but can hold only a part of the site's sitemap.
-    unknown,
-};
-
 /// Simultaneous readings of the monotonic clock and the wall clock.
 pub const Now = struct {
     monotonic_ms: u64,
@@ -213,7 +205,6 @@ pub const Update = struct {
     settings_cutoff_ms: u56,
     /// An array of `Page`, in any order.
     pages: []const u8,
-    is_partial: bool,
 };
 
 /// What a node remembers about a removed file. Times are on its own monotonic clock.
@@ -231,7 +222,6 @@ const Site = struct {
     settings_cutoff_ms: i64,
     /// Sorted by `key_hash`.
     pages: []const Page,
-    is_partial: bool,
     /// The watcher's clock minus this node's.
     offset_ms: i64,
     /// The longest time for which one of the site's pages was allowed to be served.
@@ -395,13 +385,13 @@ pub const CheckedPages = struct {
         return site.decideOnPage(request, site.findPage(key_hash) orelse return .budget, now);
     }
 
-    pub fn find(self: *CheckedPages, site_id: u32, primary_key: []const u8) Listing {
+    /// Whether the checks of a site request a URL.
+    pub fn has(self: *CheckedPages, site_id: u32, primary_key: []const u8) bool {
         const key_hash = hashKey(primary_key);
         self.mutex.lock();
         defer self.mutex.unlock();
-        const site = self.sites.getPtr(site_id) orelse return .unlisted;
-        if (site.findPage(key_hash) != null) return .listed;
-        return if (site.is_partial) .unknown else .unlisted;
+        const site = self.sites.getPtr(site_id) orelse return false;
+        return site.findPage(key_hash) != null;
     }
 
     /// Record that a page has been stored, which may be served for `lifetime_s`.
@@ -466,7 +456,6 @@ fn createSite(update: Update, now_ms: u64) encoding.Error!Site {
         .site_wide_cutoff_ms = update.site_wide_cutoff_ms,
         .settings_cutoff_ms = update.settings_cutoff_ms,
         .pages = pages,
-        .is_partial = update.is_partial,
         .offset_ms = offset_ms,
     };
 }
@@ -516,7 +505,6 @@ test "a copy is outdated if its last origin request precedes the cutoff" {
         .site_wide_cutoff_ms = 0,
         .settings_cutoff_ms = 0,
         .pages = &.{},
-        .is_partial = false,
         .offset_ms = 0,
     };
     // The wall clock is 1,000 s ahead, and the cutoff is in its second 1,010.

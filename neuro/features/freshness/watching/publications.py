@@ -101,6 +101,7 @@ class Publications(Service):
         assert self._edge.peers is not None
         known_checksum = self._applied.get(title, _Applied(0, 0)).checksum
         data = bytearray()
+        part = Part(0, b"")
         try:
             while len(data) < BYTES_MAX:
                 request = PartRequest(title, known_checksum, len(data))

@@ -91,7 +91,7 @@ fn isEligible(input: *const Input) bool {
         !request.headers.has("accept-encoding") and
         !request.headers.has("range") and
         !content_coding.forbidsTransform(request.headers) and
-        input.loop().shared.checked_pages.find(input.owner(), input.primaryKey()) == .listed;
+        input.loop().shared.checked_pages.has(input.owner(), input.primaryKey());
 }
 
 /// Serve a client that accepts no compression by decompressing the cached variant for browsers, and
