@@ -26,11 +26,12 @@ def test_checks_avoid_first_waits_and_follow_edits_that_a_plugin_misses() -> Non
 
 
 @pytest.mark.slow
-def test_text_that_changes_hourly_causes_requests_but_no_waits() -> None:
+def test_counter_on_every_page_causes_requests_and_waits_but_no_outdated_views() -> None:
     site = skip_warm_up(make_site(generated(60), None))
     plain, hourly = replay_neurocache(site), replay_neurocache(replace(site, has_hourly_text=True))
     assert hourly.fetches > plain.fetches
-    assert (hourly.waits, hourly.outdated) == (plain.waits, plain.outdated)
+    assert hourly.waits > plain.waits
+    assert hourly.outdated == plain.outdated
 
 
 def test_each_target_is_compared_with_its_own_reference() -> None:

@@ -68,7 +68,8 @@ def test_reload_outdates_the_responses_that_it_affects(
             more = "" if change in origins else change
             configure(tmp_path, origins.get(change, [first.url]), more)
             reload = start_ctl(node, "config", "reload")
-            assert reload.communicate() and reload.returncode == 0
+            output = reload.communicate()
+            assert reload.returncode == 0, output
             assert list_hits(node) == {is_hit}
             wait_until(lambda: list_hits(node) == {True}, "all paths are cached again")
 

@@ -252,7 +252,7 @@ def test_site_that_becomes_private_is_closed_within_its_ttl(
 ) -> None:
     with run_nodes(tmp_path, blog) as [node]:
         wait_until_cached(node, len(PATHS))
-        blog.default = build_response(b"closed", status=status)
+        blog.default = lambda request: request.respond(b"closed", status=status)
         wait_until(lambda: read_checks(node)["state"] == "paused", "the checks are refused")
         for path in PATHS:
             wait_for_text([node], path, "closed")

@@ -260,8 +260,7 @@ pub fn describeRequest(object: *const Object, at_s: u64) checked_pages.Request {
     };
 }
 
-/// Whether a rule has supplied an object's TTL, as an estimate. The modes `cap` and `force` set a
-/// limit instead, as the origin's own headers do.
+/// Whether a rule has supplied an object's TTL, and has not only shortened that of the origin.
 fn hasSuppliedTtl(object: *const Object) bool {
     const source = metadata.readFreshnessSource(object.meta()) catch "";
     return sharing.isSetByRule(source) and !metadata.hasOriginTtl(object.meta());
