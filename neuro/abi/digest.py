@@ -7,4 +7,4 @@ from __future__ import annotations
 
 from typing import Final
 
-INTERFACE_DIGEST: Final = 0x4D5816B8530C0188
+INTERFACE_DIGEST: Final = 0x592E5E3B7D202FE9

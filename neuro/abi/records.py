@@ -1654,14 +1654,14 @@ class CheckedUpdate(NamedTuple):
 
 
 class RobotsRule(NamedTuple):
-    """`RobotsRule` in zig/src/shared/published_urls.zig."""
+    """`RobotsRule` in zig/src/shared/publishing/published_urls.zig."""
 
     parts: Collection[bytes | str]
     is_allowed: bool
 
 
 class Publication(NamedTuple):
-    """`Publication` in zig/src/shared/published_urls.zig."""
+    """`Publication` in zig/src/shared/publishing/published_urls.zig."""
 
     listed: bytes | str
     robots: Collection[RobotsRule]

@@ -41,8 +41,8 @@ class CheckedList(NamedTuple):
     """Whether no page from before the site's last change can be served any more."""
     pages: bytes = b""
     """The results of `encode_page`, in any order."""
-    is_partial: bool = False
-    """Whether the sitemap has more pages than the list can hold."""
+    reserved: bool = False
+    """Unused. Nodes send the members by position."""
     rules_digest: int = 0
     """Identifies the site's rules that the list has applied. The engine does not get it."""
 

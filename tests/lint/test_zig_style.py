@@ -44,6 +44,7 @@ UNCOUNTED_MEMORY = {
     "shared/learned_values.zig": "has its own limit",
     "shared/limits/client_counts.zig": "a few counters per miss",
     "shared/limits/fair_slots.zig": "a few counters per tunnel or live stream",
+    "shared/publishing/published_urls.zig": "one list per site, which the sitemap reader limits",
     "shared/request_history.zig": "one fixed block per thread",
     "shared/site_response_counters.zig": "one table per thread",
     "tls/certificate_table.zig": "configuration",

@@ -78,7 +78,7 @@ pub const Request = struct {
     is_upgrade: bool = false,
     /// Whether the request has a session cookie. Set by proxy/phases.zig once the site is known.
     has_session_cookie: bool = false,
-    /// A hash of the choices in its consent cookies (rules/consent.zig), or 0. Set likewise.
+    /// A hash of the choices in its consent cookies (rules/origin/consent.zig), or 0. Set likewise.
     consent: u64 = 0,
     /// `Host.owner` of the site. Set by proxy/phases.zig for hits; a miss uses `Input.owner`.
     owner: u32 = 0,

@@ -23,7 +23,7 @@ const purge = @import("../slab/purge/purge.zig");
 const Audience = @import("../http/caching/sharing.zig").Audience;
 const LoopContext = @import("event_loop_context.zig").LoopContext;
 const Object = object_layout.Object;
-const Rendering = @import("../shared/page_comparisons.zig").Rendering;
+const Rendering = @import("../shared/publishing/page_comparisons.zig").Rendering;
 const Request = @import("../http/request_semantics.zig").Request;
 
 /// A comparison for consent cookies holds until the site changes, and for at most this long, which

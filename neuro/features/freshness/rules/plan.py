@@ -698,7 +698,6 @@ class SitePlan:
             is_ttl_mostly_final=self.pages.is_ttl_mostly_final,
             is_change_applied=is_change_applied,
             pages=b"".join([page.record for page in pages]),
-            is_partial=self.pages.is_partial,
         )
 
     # ------------------------------------------------------------ the queue

@@ -1,4 +1,4 @@
-"""Encodes what a site's sitemap and robots.txt publish, for zig/src/shared/published_urls.zig.
+"""Encodes what a site's sitemap and robots.txt publish, for zig/src/shared/publishing/published_urls.zig.
 
 A page takes 8 bytes, so a publication has all listed pages, also those that are too many to check.
 """

@@ -3,7 +3,7 @@
 
 const std = @import("std");
 const dot_segments = @import("../../http/dot_segments.zig");
-const html = @import("../../http/html.zig");
+const html = @import("html.zig");
 const uri_reference = @import("../../http/uri_reference.zig");
 const wildcard = @import("../wildcard.zig");
 const Reference = uri_reference.Reference;

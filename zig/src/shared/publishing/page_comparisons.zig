@@ -4,7 +4,7 @@
 
 const std = @import("std");
 const Atomic = std.atomic.Value;
-const Object = @import("../arena/object_layout.zig").Object;
+const Object = @import("../../arena/object_layout.zig").Object;
 const RecentSet = @import("recent_set.zig").RecentSet;
 
 /// 512 KiB for each table, of which only the used pages become resident.
@@ -16,7 +16,7 @@ const Copy = packed struct(u64) { tag: u32 = 0, page_hash: u32 = 0 };
 /// The page that the origin has sent to a visitor with consent cookies.
 pub const Rendering = struct {
     url_hash: u64,
-    /// The result of `hashChoices` in rules/consent.zig.
+    /// The result of `hashChoices` in rules/origin/consent.zig.
     choices: u64,
     /// The result of `hashPage` in rules/origin/page_content.zig.
     page_hash: u32,

@@ -8,9 +8,9 @@
 //! These are left out, or no two visitors would have the same choices.
 
 const std = @import("std");
-const parameters = @import("conditions/parameters.zig");
-const IgnoredCookies = @import("ignored_cookies.zig").IgnoredCookies;
-const Request = @import("../http/request_semantics.zig").Request;
+const parameters = @import("../conditions/parameters.zig");
+const IgnoredCookies = @import("../ignored_cookies.zig").IgnoredCookies;
+const Request = @import("../../http/request_semantics.zig").Request;
 const Wyhash = std.hash.Wyhash;
 
 /// Return a hash of a request's choices, or 0 if it has none of the cookies in `names`.

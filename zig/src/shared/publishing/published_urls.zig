@@ -6,10 +6,10 @@
 //! pages.
 
 const std = @import("std");
-const sys = @import("../sys.zig");
-const encoding = @import("../encoding.zig");
-const Mutex = @import("../threads.zig").Mutex;
-const Pattern = @import("../rules/wildcard.zig").Pattern;
+const sys = @import("../../sys.zig");
+const encoding = @import("../../encoding.zig");
+const Mutex = @import("../../threads.zig").Mutex;
+const Pattern = @import("../../rules/wildcard.zig").Pattern;
 const RecentSet = @import("recent_set.zig").RecentSet;
 
 const allocator = sys.allocator;
