@@ -284,9 +284,9 @@ async def test_response_with_an_ignored_cookie_is_shared_without_it(
     origin.gives(b"/a", b"hello", b"Cache-Control: max-age=600", b"Set-Cookie: _fbp=1")
     async with run_cluster(start_edge, origin.url, count=2) as cluster:
         owner, other = cluster.ranked(b"/a")
-        for node in (other, other, owner):
+        for node, cookie in ((other, b"_fbp=1"), (other, None), (other, None), (owner, None)):
             reply = await node.edge.get(b"/a")
-            assert (reply.body, reply.get(b"set-cookie")) == (b"hello", None)
+            assert (reply.body, reply.get(b"set-cookie")) == (b"hello", cookie)
     assert origin.counts[b"/a"] == 1
 
 

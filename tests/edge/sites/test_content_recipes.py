@@ -90,12 +90,12 @@ async def test_only_anonymous_public_responses_are_shared(
     sessions = (b"Cookie: id=1", b"Cookie: csrftoken=1")
     rules = MEDIAWIKI_WITH_RULE if recipe == "mediawiki" else f'recipe = "{recipe}"'
     async with run_edge(origin.url, rules=read_site(rules)) as edge:
+        publish_list(edge, *responses)
         for target, lines in responses.items():
             origin.on(target.partition(b"?")[0])(respond)
             own = [
                 await edge.get(target, line) for line in (*sessions, b"Authorization: Basic eA==")
             ]
-            # The first visitor's complete request only starts the fetch of the shared copy.
             _, first, second = [await edge.get(target, b"Cookie: _ga=%d" % n) for n in range(3)]
             own += [await edge.get(target, line) for line in sessions]
             assert (first.body == second.body) == (target in SHARED[recipe]), target
@@ -195,9 +195,10 @@ async def test_file_that_is_first_requested_with_a_range_gets_the_ttl_for_status
     content_range = b"Content-Range: bytes 0-%d/%d" % (len(part) - 1, total_bytes)
     origin.gives(b"/0.ts", part, content_range, b'ETag: "1"', status=b"206 Partial Content")
     async with run_edge(origin.url, rules=read_site('recipe = "video"'), slice_bytes=MIB) as edge:
-        await edge.get(b"/0.ts", b"Range: bytes=0-3")
+        for _ in range(2):  # The TTL needs a request without the viewer's address.
+            await edge.get(b"/0.ts", b"Range: bytes=0-3")
         reply = await edge.get(b"/0.ts", b"Range: bytes=0-3")
-    assert (reply.body, origin.counts[b"/0.ts"]) == (b"xxxx", 1)
+    assert (reply.body, origin.counts[b"/0.ts"]) == (b"xxxx", 2)
 
 
 async def test_wiki_article_is_revalidated_without_its_date(origin: ScriptedOrigin) -> None:
@@ -206,8 +207,8 @@ async def test_wiki_article_is_revalidated_without_its_date(origin: ScriptedOrig
         await request.respond(request.get(b"if-modified-since") or b"none", *WIKI)
 
     async with run_edge(origin.url, rules=read_site(MEDIAWIKI_WITH_RULE)) as edge:
+        publish_list(edge, b"/wiki/A")
         await edge.get(b"/wiki/A")
-        await edge.get(b"/wiki/A")  # This waits until the copy is stored.
         await edge.service.purger.purge([parse_selector("all", "")], is_soft=True, actor="test")
         edge.service.queries.register(topics.SERVE_STALE, lambda query: query.reply())
         reply = await edge.get(b"/wiki/A")
@@ -224,6 +225,7 @@ async def test_wordpress_feed_is_revalidated_without_its_etag(
         await request.respond(request.get(b"if-none-match") or b"none", feed, b'ETag: "1"')
 
     async with run_edge(origin.url, rules=read_site('recipe = "wordpress"')) as edge:
+        publish_list(edge, target)
         await edge.get(target)
         await edge.service.purger.purge([parse_selector("all", "")], is_soft=True, actor="test")
         edge.service.queries.register(topics.SERVE_STALE, lambda query: query.reply())

@@ -9,6 +9,7 @@ import pytest
 
 from neuro.abi import topics
 from neuro.engine.cache.purge_rule import parse_selector
+from tests.support.checked_lists import publish_list
 from tests.support.edge import poll_until, run_edge
 from tests.support.site_toml import TEXT, read_site
 from tests.support.video import SLICE, Video
@@ -50,11 +51,12 @@ async def test_page_is_shared_without_its_cookies(
 ) -> None:
     origin.gives(b"/a", b"page", TEXT, *lines)
     async with run_edge(origin.url, rules=read_site(rules)) as edge:
-        if rules == OVERRIDE_PRIVATE:
-            await edge.get(b"/a?page=2")  # This response stays private.
+        publish_list(edge, b"/a?page=2")
         first, second = [await edge.get(b"/a?page=2") for _ in range(2)]
     assert b"hit" in second.cache_status and second.body == b"page"
-    assert not list_cookies(first, second)
+    assert not list_cookies(second)
+    is_own_request = origin.requests[0].get(b"x-forwarded-for") == b"127.0.0.1"
+    assert any(name == b"Set-Cookie" for name, _ in first.lines) == is_own_request
 
 
 @pytest.mark.parametrize(
@@ -123,6 +125,7 @@ async def test_negotiated_language_is_a_variant_although_the_origin_sends_no_var
 
     origin.default = respond
     async with run_edge(origin.url, rules=read_site(WEBSITE)) as edge:
+        publish_list(edge, b"/", b"/de/")
         for language in (b"fr", b"en", b"fr", b"en"):
             assert (await edge.get(b"/", b"Accept-Language: " + language)).body == language
             assert (await edge.get(b"/de/", b"Accept-Language: " + language)).body == b"de"

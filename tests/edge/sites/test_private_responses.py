@@ -231,7 +231,7 @@ async def test_revalidation_through_a_peer_does_not_extend_the_ttl(
 
 
 @pytest.mark.parametrize("login", LOGINS)
-async def test_shared_slices_are_fetched_without_the_login(
+async def test_slices_that_are_fetched_with_a_login_are_not_stored(
     origin: ScriptedOrigin, login: bytes
 ) -> None:
     video = Video(origin, 4 * SLICE)
@@ -239,7 +239,10 @@ async def test_shared_slices_are_fetched_without_the_login(
     async with run_edge(origin.url, rules=read_site(TTL), slice_bytes=SLICE) as edge:
         await edge.get(b"/clip", b"Range: bytes=0-0")
         assert (await edge.get(b"/clip", login)).body == video.body
-    assert not any(b"alice" in value for each in origin.requests for _, value in each.lines)
+        assert any(b"alice" in value for _, value in origin.requests[-1].lines)
+        origin.requests.clear()
+        assert (await edge.get(b"/clip")).body == video.body
+    assert [each.get(b"range") for each in origin.requests] == [b"bytes=%d-" % SLICE]
 
 
 @pytest.mark.parametrize("login", LOGINS)
@@ -325,9 +328,9 @@ async def test_public_paths_are_shared_but_never_fetched_with_a_session(
     protect(origin, b"/lib/a.jpg")
     rules = read_site('recipe = "php"\npublic_paths = ["/lib/*"]')
     async with run_edge(origin.url, rules=rules) as edge:
-        for cookie in (SESSION, b"Cookie: other=2"):
+        for cookie in (SESSION, b"Cookie: other=2", b"Cookie: other=3"):
             assert (await edge.get(b"/lib/css.php", cookie)).body == b"a {}"
-        assert [request.get(b"cookie") for request in origin.requests] == [None]
+        assert [request.get(b"cookie") for request in origin.requests] == [None, None]
         assert (await edge.get(b"/lib/a.jpg", SESSION)).status == 401
 
 

@@ -18,8 +18,9 @@ from typing import TYPE_CHECKING, NamedTuple
 import pytest
 
 from neuro.config.sites.recipes import RECIPES
+from tests.support.checked_lists import publish_list
 from tests.support.edge import run_edge
-from tests.support.site_toml import MEDIAWIKI_WITH_RULE, TEXT, read_site
+from tests.support.site_toml import FRESH, MEDIAWIKI_WITH_RULE, TEXT, read_site
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Iterator, Sequence
@@ -62,6 +63,7 @@ OTHER_TYPES = (
 FILE_RECIPES = ("mastodon", "mirror", "registry", "video")
 """These name the paths of their files, whose types they cannot know."""
 HEADERS_PER_VISIT = 12
+LINKING_PAGE = b"/links/"
 _MIME_TYPES = mimetypes.MimeTypes()
 _SECRET = re.compile(rb"secret-\w+|" + re.escape(READER_ADDRESS))
 
@@ -157,12 +159,17 @@ class Visits:
         origin.default = self._respond
 
     async def _respond(self, request: OriginRequest) -> None:
+        if request.target.startswith(LINKING_PAGE):
+            target = bytes.fromhex(request.target.removeprefix(LINKING_PAGE).decode())
+            await request.respond(b'<a href="%b">' % target, TEXT, FRESH)
+            return
         await request.respond(*make_echo(request, self._headers_by_target[request.target]))
 
-    def add_url(self, path: bytes, lines: tuple[bytes, ...]) -> bytes:
-        """Return a new target for which the origin sends these headers."""
+    async def add_url(self, path: bytes, lines: tuple[bytes, ...]) -> bytes:
+        """Return a new target for which the origin sends these headers, and link to it."""
         target = b"%b?n=%d" % (path, next(self._serials))
         self._headers_by_target[target] = lines
+        await self.request(LINKING_PAGE + target.hex().encode(), WITHOUT_HEADERS)
         return target
 
     async def request(self, target: bytes, visitor: Visitor, method: bytes = b"GET") -> Reply:
@@ -188,7 +195,7 @@ class Visits:
         self, path: bytes, lines: tuple[bytes, ...], first: Visitor
     ) -> bool:
         """Like `check` for a new URL, and again after a POST has removed its cached response."""
-        target = self.add_url(path, lines)
+        target = await self.add_url(path, lines)
         if not await self.check(target, first):
             return False
         await self.request(target, WITHOUT_HEADERS, b"POST")
@@ -199,6 +206,7 @@ class Visits:
 @contextlib.asynccontextmanager
 async def open_visits(origin: ScriptedOrigin, site: SiteConfig) -> AsyncIterator[Visits]:
     async with run_edge(origin.url, rules=site) as edge:
+        publish_list(edge)
         reader = await edge.connect(local_addr=(READER_ADDRESS.decode(), 0))
         others = await edge.connect()
         with contextlib.closing(reader), contextlib.closing(others):

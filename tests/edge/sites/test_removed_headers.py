@@ -84,9 +84,11 @@ async def test_override_cannot_affect_a_cached_response(origin: ScriptedOrigin) 
     """
     async with run_edge(origin.url, rules=read_site(rules)) as edge:
         await edge.request(b"POST", b"/a", OVERRIDE)
-        reply = await edge.get(b"/a", OVERRIDE, *make_lines("Kept if the cache is not used"))
-        assert b"uri-miss" in reply.cache_status
-        assert not {b"sent", b"DELETE"} & {value for _, value in origin.requests[-1].lines}
+        for line in (OVERRIDE, *make_lines("Kept if the cache is not used")):
+            reply = await edge.get(b"/a", line)
+            assert b"fwd=bypass" in reply.cache_status
+            assert tuple(line.split(b": ")) in origin.requests[-1].lines
+        assert b"uri-miss" in (await edge.get(b"/a")).cache_status
         assert origin.requests[-1].get(b"x-rule") == b"1"
         assert re.search(rb"hit; ttl=8\d{4}", (await edge.get(b"/a")).cache_status)
 

@@ -162,7 +162,7 @@ async def test_response_to_an_unkeyed_header_evicts_nothing(
     assert client.status == 200
 
 
-async def test_slices_are_fetched_without_unknown_headers(
+async def test_slices_that_are_fetched_with_an_unknown_header_are_not_stored(
     start_edge: StartEdge, origin: ScriptedOrigin
 ) -> None:
     body = bytes(range(256)) * 1024
@@ -185,7 +185,7 @@ async def test_slices_are_fetched_without_unknown_headers(
         own = await edge.get(b"/big", b"Range: bytes=0-9", EVIL)
         assert own.body == b"!" * 10
         assert (await edge.get(b"/big", b"Range: bytes=0-9")).body == body[:10]
-        assert (await edge.get(b"/big", EVIL)).body == body  # the rest comes for others as well
+        assert (await edge.get(b"/big", EVIL)).body[slice_bytes:].strip(b"!") == b""
         assert (await edge.get(b"/big")).body == body
 
 
