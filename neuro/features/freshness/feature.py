@@ -117,7 +117,10 @@ class FreshnessFeature(Feature):
             checked=self._checked,
         )
         self._settings_changes = SettingsChanges(
-            edge.data_dir, edge.clock, self.watchers.lists.set_settings_cutoff
+            edge.data_dir,
+            edge.clock,
+            self.watchers.lists.set_settings_cutoff,
+            has_restored_cache=edge.store.restore_status().previous != "none",
         )
         self._page_views = PageViewCounter(
             slab, edge.access, edge.get_sites, edge.displayed_prefetches

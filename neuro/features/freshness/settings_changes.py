@@ -75,15 +75,24 @@ _FILE_TYPE: Final = tuple[str, dict[str, _Summary]]
 class SettingsChanges(Service):
     """Compares each configuration with the previous one, which it saves in `directory` unless that
     is None. `set_cutoff` gets a site's name, and the monotonic time of its last change.
+
+    If the node has restored a cache, but not the settings with which it was filled, they count as
+    changed.
     """
 
     def __init__(
-        self, directory: Path | None, clock: Clock, set_cutoff: Callable[[str, float], None]
+        self,
+        directory: Path | None,
+        clock: Clock,
+        set_cutoff: Callable[[str, float], None],
+        *,
+        has_restored_cache: bool,
     ) -> None:
         self._path = None if directory is None else directory / FILE_NAME
         self._clock = clock
         self._set_cutoff = set_cutoff
         self._summaries = {} if self._path is None else _load(self._path)
+        self._has_lost_settings = has_restored_cache and bool(directory) and not self._summaries
         self._compared: dict[str, SiteSettings] = {}
         self._sites: Sequence[SiteSettings] = ()
         self._installed_at = -inf
@@ -126,7 +135,8 @@ class SettingsChanges(Service):
             return
         self._compared[title] = site
         new = _Summary.of(site, config)
-        old = self._summaries.get(title, new)
+        unknown = new._replace(changed_at=installed_at) if self._has_lost_settings else new
+        old = self._summaries.get(title, unknown)
         changed_at = installed_at if new.differs_from(old) else old.changed_at
         self._summaries[title] = new._replace(changed_at=changed_at)
         if changed_at is not None:

@@ -84,3 +84,12 @@ def test_change_while_the_node_is_down_outlasts_another_restart(tmp_path: Path) 
             pass
         with served(tmp_path, configure(tmp_path, [origin.url], TTL_RULE)) as node:
             assert list_hits(node) == {False}
+
+
+def test_cache_whose_settings_are_unknown_is_revalidated(tmp_path: Path) -> None:
+    with run_origin() as origin:
+        with served(tmp_path, configure(tmp_path, [origin.url])) as node:
+            fill_cache(node)
+        next(tmp_path.rglob("site-settings")).unlink()
+        with served(tmp_path, configure(tmp_path, [origin.url])) as node:
+            assert list_hits(node) == {False}

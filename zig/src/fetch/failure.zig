@@ -38,9 +38,10 @@ pub const Cause = @import("../http/proxying/failure_cause.zig").Cause;
 pub fn respond(miss: *Miss, scratch: *Scratch, cause: Cause) Error!void {
     report.recordFailure(miss, cause.reason, 0);
     if (miss.fetch != null and miss.fetch.?.sent > 0) hints.notifyUnanswered(&miss.input);
-    // An origin whose queue is full is reachable.
-    const is_busy = cause.reason == Cause.busy.reason;
-    const stale = if (is_busy) unlessOutdated(&miss.input, miss.cache.stale) else miss.cache.stale;
+    const stale = if (cause.isOriginUp())
+        unlessOutdated(&miss.input, miss.cache.stale)
+    else
+        miss.cache.stale;
     const fallback = try findFallback(&miss.input, &miss.cache, scratch, stale, null);
     share(miss, cause);
     if (fallback == .serve) return serve(miss, scratch, fallback.serve);

@@ -41,6 +41,15 @@ pub const Cause = struct {
             std.mem.eql(u8, self.proxy_error, "connection_timeout");
     }
 
+    /// Whether the origin is working: it has sent a well-formed response, or has not been tried
+    /// because its queue is full.
+    pub fn isOriginUp(self: Cause) bool {
+        return switch (self.reason) {
+            .upstream_busy, .upstream_error, .upstream_bucket => true,
+            else => false,
+        };
+    }
+
     pub fn connectError(proxy_error: []const u8) Cause {
         return .{
             .reason = .upstream_unreachable,
