@@ -14,6 +14,8 @@ from tests.support.recording_origin import RecordingOrigin
 
 OFFICE = "127.77."
 PLAYER_REFERER = "http://www.other.test/"
+RENDERING_S = 0.01
+"""Long enough for concurrent visitors to arrive during a fetch."""
 VIDEO = Random(0).randbytes(3 << 20)
 
 LIFETIMES = {
@@ -166,6 +168,7 @@ class GeneratedSite(RecordingOrigin):
         if page.field:
             body += f"<aside>{page.field.format(secrets.token_hex(8))}</aside>"
         self.renderings[serial] = Rendering(page, release, target, headers, time.time())
+        time.sleep(RENDERING_S)
         policy = f"Content-Security-Policy: report-to release-{release}"
         body += f"<!-- rendering {serial} -->"
         return status, body, "Content-Type: text/html", policy, page.header

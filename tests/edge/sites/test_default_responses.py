@@ -12,6 +12,8 @@ import itertools
 import re
 import time
 from collections import Counter
+from concurrent.futures import ThreadPoolExecutor
+from math import inf
 from random import Random
 from typing import NamedTuple
 from zlib import crc32
@@ -42,6 +44,7 @@ OTHER_BROWSERS = (
     "Mozilla/5.0 (X11; Linux x86_64; rv:150.0) Gecko/20100101 Firefox/150.0",
     "Mozilla/5.0 (compatible; Googlebot/2.1; +http://www.google.com/bot.html)",
 )
+CROWD = 6
 ROUNDING_S = 1
 """Caches count whole seconds."""
 
@@ -53,6 +56,7 @@ class View(NamedTuple):
     target: str
     sent: dict[str, str]
     started_s: float
+    ended_s: float
     status: int
     headers: http.client.HTTPMessage
     text: str
@@ -104,15 +108,21 @@ class Visitors:
             target += rng.choice(("", "", f"{separator}utm_source=visitor{number}"))
         started_s = time.time()
         response, body = self.request(node, target, sent | {"accept-encoding": "gzip"}, address)
-        text = body.decode()
+        ended_s, text = time.time(), body.decode()
         rendering = self._site.renderings[int(re.search(r"rendering (\d+)", text)[1])]
         stylesheet_status = 200
         if stylesheet := re.search(r"/style-\d\.css", text):
             stylesheet_status = self.request(node, stylesheet[0], {})[0].status
         sent["x-forwarded-for"] = address
         parts = (response.status, response.headers, text, rendering, stylesheet_status)
-        self.views.append(View(node, target, sent, started_s, *parts))
-        return self.views[-1]
+        view = View(node, target, sent, started_s, ended_s, *parts)
+        self.views.append(view)
+        return view
+
+    def view_together(self, page):
+        """Let several plain visitors view a page at once."""
+        with ThreadPoolExecutor(CROWD) as pool:
+            return [*pool.map(lambda _: self.view(page, is_plain=True), range(CROWD))]
 
     def play(self, first, last):
         """Whether a range of the video is what the origin sends."""
@@ -171,18 +181,22 @@ def check_stated_lifetime_is_a_limit(views, _site):
             yield view
 
 
-def check_replaced_copy_does_not_return(views, _site):
-    latest = Counter()
+def check_outdated_copy_is_not_served(views, _site):
+    """A node knows that a page has changed once it has shared the new one, or waits for that."""
+    known_s, is_alone = {}, not any(view.node for view in views)
     for view in views:
-        key = (view.node, view.rendering.page)
-        policy = f"report-to release-{view.rendering.release}"
-        if (
-            view.rendering.release < latest[key]
-            or view.headers["content-security-policy"] != policy
-        ):
+        if view.rendering.release == 2 and not view.is_own:
+            status = view.headers["cache-status"]
+            has_caused_fetch = is_alone and "site-changed" in status and "collapsed" not in status
+            at_s = view.rendering.at_s if has_caused_fetch else view.ended_s
+            key = (view.node, view.rendering.page)
+            known_s[key] = min(known_s.get(key, inf), at_s)
+    for view in views:
+        release = view.rendering.release
+        is_known = view.started_s > known_s.get((view.node, view.rendering.page), inf)
+        policy = view.headers["content-security-policy"]
+        if (is_known and release == 1) or policy != f"report-to release-{release}":
             yield view
-        if not view.is_own:
-            latest[key] = view.rendering.release
 
 
 def check_page_has_its_files(views, _site):
@@ -230,7 +244,9 @@ def run_nodes(directory, site, rules, count):
 def view_until(visitors, pages, condition, expected):
     """View the pages in turn, until the condition has held for each one."""
     deadline_s = time.monotonic() + 3 * DEADLINE_S
-    while pages := [page for page in pages if not condition(visitors.view(page, is_plain=True))]:
+    while pages := [
+        page for page in pages if not all(map(condition, visitors.view_together(page)))
+    ]:
         assert time.monotonic() < deadline_s, f"{pages[0]} is never {expected}"
         time.sleep(0.05)
 
