@@ -15,6 +15,8 @@ from neuro.abi.records import CheckedCutoffs, CheckedUpdate, ExpiryDecision
 from neuro.engine.cache.key import primary_of
 
 if TYPE_CHECKING:
+    from neuro.abi.encoding import Encoded
+    from neuro.abi.records import Publication
     from neuro.native import Engine
 
 HASH_BYTES: Final = 8
@@ -129,6 +131,10 @@ class CheckedPages:
     def remove_list(self, site_id: int) -> None:
         """Remove the list and the cutoffs of a site."""
         calls.set_checked_pages(self._engine, site_id, None)
+
+    def set_publication(self, site_id: int, publication: Encoded[Publication] | None) -> None:
+        """Replace or remove what a site has published in its sitemap and its robots.txt."""
+        calls.set_publication(self._engine, site_id, publication)
 
     def is_outdated(self, key: bytes) -> bool:
         """Whether the response at a primary or variant key predates its cutoff."""

@@ -24,6 +24,6 @@ def publish_list(edge: Edge, *paths: bytes) -> None:
     checked = CheckedList(pages=b"".join(pages))
     [title] = edge.service.sites.titles
     site_id = edge.service.sites.find_id(title)
-    CheckedPages(edge.service.engine).set_list(site_id, checked, 0)
-    publication = Publication(calls.hash_targets(paths), robots=[])
-    calls.set_publication(edge.service.engine, site_id, encode(publication))
+    lists = CheckedPages(edge.service.engine)
+    lists.set_list(site_id, checked, 0)
+    lists.set_publication(site_id, encode(Publication(calls.hash_targets(paths), robots=[])))

@@ -193,7 +193,14 @@ async def test_file_that_is_first_requested_with_a_range_gets_the_ttl_for_status
     """Video players send `Range: bytes=0-`, so the origin responds with 206."""
     part = b"x" * min(total_bytes, MIB)
     content_range = b"Content-Range: bytes 0-%d/%d" % (len(part) - 1, total_bytes)
-    origin.gives(b"/0.ts", part, content_range, b'ETag: "1"', status=b"206 Partial Content")
+
+    @origin.on(b"/0.ts")
+    async def _(request: OriginRequest) -> None:
+        if request.get(b"if-none-match"):
+            await request.respond(b"", b'ETag: "1"', status=b"304 Not Modified")
+        else:
+            await request.respond(part, content_range, b'ETag: "1"', status=b"206 Partial Content")
+
     async with run_edge(origin.url, rules=read_site('recipe = "video"'), slice_bytes=MIB) as edge:
         for _ in range(2):  # The TTL needs a request without the viewer's address.
             await edge.get(b"/0.ts", b"Range: bytes=0-3")

@@ -34,10 +34,18 @@ def test_different_hosts_and_queries_never_share_a_response(target: Target) -> N
 CLAIMS = [
     *(b"X-Forwarded-Host", b"X-Forwarded-Proto", b"X-Forwarded-Port", b"X-Forwarded-For"),
     *(b"X-Forwarded-Scheme", b"X-Forwarded-Server", b"X-Forwarded-Prefix", b"Forwarded"),
-    *(b"X-Original-URL", b"X-Rewrite-URL", b"X-HTTP-Method-Override", b"X-Method-Override"),
-    *(b"X-HTTP-Method", b"X-Real-IP", b"True-Client-IP", b"X-Host", b"X_Forwarded_Host"),
+    *(b"X-Original-URL", b"X-Rewrite-URL"),
+    *(b"X-Real-IP", b"True-Client-IP", b"X-Host", b"X_Forwarded_Host"),
     *(b"x-forwarded-HOST", b"X-Original-Host", b"X_Original_URL", b"X-HTTP-Host-Override"),
 ]
+
+
+@pytest.mark.parametrize("name", [b"X-HTTP-Method-Override", b"X-Method-Override", b"X-HTTP-Method"])
+def test_response_to_a_method_override_is_not_shared(target: Target, name: bytes) -> None:
+    path = target.fresh_path("override")
+    target.get(path, name + b": DELETE")
+    target.get(path)
+    assert [r.get(name) for r in target.origin.requests if r.target == path] == [b"DELETE", None]
 
 
 @pytest.mark.parametrize("name", CLAIMS)

@@ -120,7 +120,7 @@ async def test_negotiated_language_is_a_variant_although_the_origin_sends_no_var
     origin: ScriptedOrigin,
 ) -> None:
     async def respond(request: OriginRequest) -> None:
-        language = b"de" if request.target == b"/de/" else request.get(b"accept-language") or b""
+        language = b"de" if request.target == b"/de/" else request.get(b"accept-language") or b"en"
         await request.respond(language, TEXT, b"Set-Cookie: django_language=" + language)
 
     origin.default = respond
@@ -129,7 +129,7 @@ async def test_negotiated_language_is_a_variant_although_the_origin_sends_no_var
         for language in (b"fr", b"en", b"fr", b"en"):
             assert (await edge.get(b"/", b"Accept-Language: " + language)).body == language
             assert (await edge.get(b"/de/", b"Accept-Language: " + language)).body == b"de"
-    assert (origin.counts[b"/"], origin.counts[b"/de/"]) == (2, 2)
+    assert (origin.counts[b"/"], origin.counts[b"/de/"]) == (3, 1)
 
 
 async def test_collapsed_revalidated_and_stale_responses_have_no_cookie(
@@ -146,6 +146,7 @@ async def test_collapsed_revalidated_and_stale_responses_have_no_cookie(
             await request.respond(b"page", TEXT, b'ETag: "1"', ANALYTICS)
 
     async with run_edge(origin.url, rules=read_site(WEBSITE)) as edge:
+        publish_list(edge, b"/")
         waiting = asyncio.gather(*(edge.get(b"/") for _ in range(3)))
         await poll_until(lambda: edge.begun_count == 3)
         may_respond.set()
@@ -158,7 +159,7 @@ async def test_collapsed_revalidated_and_stale_responses_have_no_cookie(
         origin.gives(b"/", b"", ANALYTICS, status=b"502 Bad Gateway")
         replies.append(await edge.get(b"/"))
     assert {reply.body for reply in replies} == {b"page"}
-    assert len(list_cookies(*replies)) <= 1  # That of the client whose request was forwarded.
+    assert not list_cookies(*replies)
 
 
 async def test_cached_slices_have_no_cookie(origin: ScriptedOrigin) -> None:

@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 
     from neuro.config.sites.conditions import RequestRule, ResponseRule
     from neuro.config.sites.schema import SiteConfig
-    from tests.support.edge import Client, Reply
+    from tests.support.edge import Client, Edge, Reply
     from tests.support.scripted_origin import OriginRequest, ScriptedOrigin
 
 READER_ADDRESS = b"127.0.7.77"
@@ -150,7 +150,8 @@ def make_echo(request: OriginRequest, lines: tuple[bytes, ...]) -> tuple[bytes, 
 class Visits:
     """An edge with a recipe, in front of an origin that echoes each request."""
 
-    def __init__(self, origin: ScriptedOrigin, reader: Client, others: Client) -> None:
+    def __init__(self, origin: ScriptedOrigin, edge: Edge, reader: Client, others: Client) -> None:
+        self._edge = edge
         self._reader = reader
         self._others = others
         self._headers_by_target: dict[bytes, tuple[bytes, ...]] = {}
@@ -166,10 +167,14 @@ class Visits:
         await request.respond(*make_echo(request, self._headers_by_target[request.target]))
 
     async def add_url(self, path: bytes, lines: tuple[bytes, ...]) -> bytes:
-        """Return a new target for which the origin sends these headers, and link to it."""
-        target = b"%b?n=%d" % (path, next(self._serials))
+        """Return a new target for which the origin sends these headers, and list it or link to it."""
+        serial = next(self._serials)
+        target = b"%b?n=%d" % (path, serial)
         self._headers_by_target[target] = lines
-        await self.request(LINKING_PAGE + target.hex().encode(), WITHOUT_HEADERS)
+        if serial % 3 == 0:
+            publish_list(self._edge, target)
+        else:
+            await self.request(LINKING_PAGE + target.hex().encode(), WITHOUT_HEADERS)
         return target
 
     async def request(self, target: bytes, visitor: Visitor, method: bytes = b"GET") -> Reply:
@@ -210,7 +215,7 @@ async def open_visits(origin: ScriptedOrigin, site: SiteConfig) -> AsyncIterator
         reader = await edge.connect(local_addr=(READER_ADDRESS.decode(), 0))
         others = await edge.connect()
         with contextlib.closing(reader), contextlib.closing(others):
-            yield Visits(origin, reader, others)
+            yield Visits(origin, edge, reader, others)
 
 
 @pytest.mark.parametrize("recipe", RECIPES)

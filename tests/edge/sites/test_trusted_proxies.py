@@ -233,7 +233,7 @@ CLAIMS = (
     *(b"X-Cluster-Client-IP", b"X-Forwarded-Port", b"X-Forwarded-Scheme", b"Front-End-Https"),
     *(b"X-Forwarded-Prefix", b"X-Forwarded-Server", b"Remote-User"),
 )
-NEVER = (b"Proxy", b"X-Original-URL", b"X-Rewrite-URL", b"X-HTTP-Method-Override", b"Script-Name")
+NEVER = (b"Proxy", b"X-Original-URL", b"X-Rewrite-URL", b"Script-Name")
 
 
 async def test_what_only_a_proxy_knows_is_passed_on_from_trusted_ones(

@@ -25,6 +25,7 @@ from tests.web import browser
 PAGES = ("/a", "/b", "/long")
 FILES = ("/img/a.png", "/img/b.png", "/img/c.png", "/css.php?v=1")
 LONG = random.Random(1).randbytes(150_000)
+LINKS = "".join(f'<a href="{path}">' for path in (*PAGES, "/form")).encode()
 RECIPE = 'recipe = "django"\n'
 VETOES = {
     "sessionid={n}": "may be that of a session",
@@ -71,7 +72,7 @@ def respond(sent: RecordedRequest) -> None:
     body += sent.get(b"accept-language") or b""
     if path == "/b" and b"size=large" in cookie:
         body += b"large"
-    body += {"/long": LONG, "/form": b"%d" % next(_serials)}.get(path, b"")
+    body += {"/": LINKS, "/long": LONG, "/form": b"%d" % next(_serials)}.get(path, b"")
     media_type = b"text/css" if "css" in path else b"image/png" if "." in path else b"text/html"
     lines = [b"Content-Type: " + media_type, b"Vary: Accept-Language", *HEADERS.get(path, ())]
     if path.endswith(".png"):
@@ -216,7 +217,7 @@ def test_pages_that_cannot_be_shared_get_a_cause(node: ServedNode, path: str, ca
 
 
 def test_missing_ttl_gets_a_recipe_that_caches_the_pages(node: ServedNode) -> None:
-    pages = ("/a", "/long", "/zero")
+    pages = PAGES
     assert visit(node, "ttl", pages) == 0
     advice = wait_for_advice(node, "24 of 24", "ttl")
     assert advice["text"].endswith(

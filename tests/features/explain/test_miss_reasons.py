@@ -10,6 +10,7 @@ import pytest
 
 from neuro.cli.ctl.explain import describe, summarize
 from neuro.config import load_config
+from tests.support.checked_lists import publish_list
 from tests.support.edge import poll_until, run_edge
 from tests.support.explain import explain
 from tests.support.peer_cluster import run_cluster
@@ -39,6 +40,7 @@ async def test_summary_has_the_answer_in_about_12_lines(origin: ScriptedOrigin) 
         (b"/api",): "not cacheable.*override.*config reload",
     }
     async with run_edge(origin.url, rules=read_site('recipe = "website"')) as edge:
+        publish_list(edge, b"/")
         for request, pattern in cases.items():
             await edge.get(*request)
             lines = [*summarize("URL", explain(edge, *request) | {"node": "1"})]

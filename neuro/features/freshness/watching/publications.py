@@ -10,7 +10,6 @@ import contextlib
 from typing import TYPE_CHECKING, Annotated, Final, NamedTuple, cast
 from zlib import crc32
 
-from neuro.abi import calls
 from neuro.cluster.coordination.call_codec import NOT_NEGATIVE
 from neuro.cluster.coordination.member_calls import CallFailed, Procedure
 from neuro.engine.background_tasks import BackgroundTasks
@@ -22,6 +21,7 @@ if TYPE_CHECKING:
     from neuro.abi.encoding import Encoded
     from neuro.abi.records import Publication
     from neuro.edge.service import EdgeService
+    from neuro.engine.checked_pages import CheckedPages
 
 PART_BYTES: Final = 256 << 10
 """The most that one reply carries, so that it does not delay other messages between the nodes."""
@@ -61,8 +61,11 @@ class Publications(Service):
         find_own: Returns the encoded publication of a site that this node watches, or b"".
     """
 
-    def __init__(self, edge: EdgeService, find_own: Callable[[str], bytes]) -> None:
+    def __init__(
+        self, edge: EdgeService, checked: CheckedPages, find_own: Callable[[str], bytes]
+    ) -> None:
         self._edge = edge
+        self._checked = checked
         self._find_own = find_own
         self._applied: dict[str, _Applied] = {}
         self._reading: set[str] = set()
@@ -87,15 +90,14 @@ class Publications(Service):
         """Remove the publications of the sites that are gone, or no longer have checks."""
         for title, applied in [*self._applied.items()]:
             if title not in titles or applied.site_id != self._edge.sites.find_id(title):
-                calls.set_publication(self._edge.engine, applied.site_id, None)
+                self._checked.set_publication(applied.site_id, None)
                 del self._applied[title]
 
     def _apply(self, title: str, data: bytes) -> None:
         applied = _Applied(self._edge.sites.find_id(title), crc32(data))
         if data and applied.site_id and applied != self._applied.get(title):
             self._applied[title] = applied
-            encoded = cast("Encoded[Publication]", data)
-            calls.set_publication(self._edge.engine, applied.site_id, encoded)
+            self._checked.set_publication(applied.site_id, cast("Encoded[Publication]", data))
 
     async def _read_from(self, watcher: int, title: str) -> None:
         assert self._edge.peers is not None

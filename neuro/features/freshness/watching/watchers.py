@@ -118,7 +118,7 @@ class Watchers(Service):
         self._comparer = comparer
         self.histories = Histories(edge.data_dir, edge.clock)
         self.lists = Lists(checked, edge.get_sites, self.histories)
-        self._publications = Publications(edge, self._find_publication)
+        self._publications = Publications(edge, checked, self._find_publication)
         self._checker = Checker(edge, fetcher, node)
         allowance = PageAllowance(count_cached=self._count_cached)
         self._parts = WatcherParts(

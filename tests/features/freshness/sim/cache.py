@@ -190,6 +190,9 @@ class Engine:
     def remove_list(self, site_id: int) -> None:
         self._lists.pop(site_id, None)
 
+    def set_publication(self, _site_id: int, _publication: object) -> None:
+        """Do nothing: all simulated pages are published."""
+
     def restart(self) -> None:
         self._lists.clear()
 

@@ -152,7 +152,7 @@ async def test_each_node_of_a_cluster_declines_an_uncached_prefetch(
 
 
 async def test_prerender_rules_have_the_same_conditions(origin: ScriptedOrigin, edge: Edge) -> None:
-    await reload_site(edge, 'predictive_delivery = "prerender"')
+    await reload_site(edge, SITE.replace("true", '"prerender"'))
     await cache_linked_pages(origin, edge)
     target = b"/.well-known/neurocache/next/%2F"
     rules = json.loads((await get(edge, 1, target)).body)
