@@ -240,8 +240,7 @@ async def test_slices_that_are_fetched_with_a_login_are_not_stored(
         await edge.get(b"/clip", b"Range: bytes=0-0")
         assert (await edge.get(b"/clip", login)).body == video.body
         assert (await edge.get(b"/clip")).body == video.body
-    anonymous = [each for each in origin.requests if b"alice" not in repr(each.lines).encode()]
-    assert [each.get(b"range") for each in anonymous[1:]] == [b"bytes=%d-" % SLICE]
+    assert [each.get(b"range") for each in origin.requests[1:]] == [b"bytes=%d-" % SLICE] * 2
 
 
 @pytest.mark.parametrize("login", LOGINS)

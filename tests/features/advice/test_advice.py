@@ -117,6 +117,12 @@ def visit(
     return sum(hits) / len(hits)
 
 
+def cache(node: ServedNode, site: str, paths: Sequence[str]) -> None:
+    """Request the front page, which publishes the others, and then the paths until they are hits."""
+    for some in (["/"], paths):
+        wait_until(lambda some=some: visit(node, site, some, count=1) == 1, "hits")
+
+
 def read_alerts(node: ServedNode) -> str:
     return str(node.get_json("/api/v1/status")[1]["alerts"])
 
@@ -204,7 +210,7 @@ def test_only_public_assets_get_a_rule(node: ServedNode, site: str) -> None:
     images = FILES[:3] if site == "own" else ["/img/*.png"]
     assert advice["fix"]["values"] == ["/css.php", *images]
     follow(node, site, advice["fix"])
-    visit(node, site, FILES, "shop=alice", 1)
+    visit(node, site, FILES, "shop=alice", 2)
     assert visit(node, site, FILES, "shop={n}") == 1
     assert request(node.edge, "GET", FILES[3], headers={"Host": site})[2] == b"anonymous"
 
@@ -259,8 +265,8 @@ def test_one_session_gets_a_separate_rule_for_unverified_files(node: ServedNode)
     assert "above its first [site.*]" in advice["fix"]["lines"][0]
     assert wait_for_advice(node, "/css.php", "files")["fix"]["values"] == ["/css.php"]
     assert wait_for_advice(node, "Open `/a.css` in a private window", "files")["fix"] is None
-    for cookie in ("", "shop=1"):
-        visit(node, "files", ["/a.css", FILES[0]], cookie, 1)
+    cache(node, "files", ["/a.css", FILES[0]])
+    visit(node, "files", ["/a.css", FILES[0]], "shop=1", 1)
     fix = wait_for_advice(node, "/img/*.png", "files")["fix"]
     assert fix["values"] == ["/a.css", "/css.php", "/img/*.png"]
 
@@ -273,7 +279,7 @@ def test_secret_and_excluded_paths_are_not_shown(node: ServedNode) -> None:
 
 
 def test_page_that_changed_after_it_was_cached_is_only_a_caveat(node: ServedNode) -> None:
-    visit(node, "edit", ["/form", *PAGES], count=1)
+    cache(node, "edit", ["/form", *PAGES])
     visit(node, "edit", ["/form", *PAGES * 8], "theme=1", 1)
     advice = wait_for_advice(node, "24 of 25", "edit")
     assert advice["fix"] and "The cached copy of `/form` was different" in advice["evidence"]
@@ -336,6 +342,7 @@ def test_advice_ends_when_most_pages_are_hits(node: ServedNode) -> None:
     wait_for_advice(node, "sessionid", "cached")
     visit(node, "cached", ["/css.php", "/admin/"], count=40)
     assert [each["requests"] for each in read_advice(node, "cached")] == [20]
+    cache(node, "cached", ["/a"])
     visit(node, "cached", ["/a"], count=60)
     assert not read_advice(node, "cached")
 
