@@ -120,9 +120,7 @@ class CheckedPages:
             is_ttl_mostly_final=checked.is_ttl_mostly_final,
             is_change_applied=checked.is_change_applied,
         )
-        update = CheckedUpdate(
-            now_ms, cutoffs, own.site_wide_ms, own.settings_ms, checked.pages
-        )
+        update = CheckedUpdate(now_ms, cutoffs, own.site_wide_ms, own.settings_ms, checked.pages)
         try:
             calls.set_checked_pages(self._engine, site_id, update)
         except TypeError:  # A peer has sent a time that is out of range.

@@ -66,6 +66,7 @@ fn prefetch(resource: *const Resource) void {
         .key = key,
         .head = head,
         .skipped_tags = 0,
+        .is_published = false,
     });
     const id = 1 + request.count;
     std.debug.assert(engine_functions.start_background(target.engine, id, .{ .bytes = fetch }));

@@ -40,7 +40,9 @@ CLAIMS = [
 ]
 
 
-@pytest.mark.parametrize("name", [b"X-HTTP-Method-Override", b"X-Method-Override", b"X-HTTP-Method"])
+@pytest.mark.parametrize(
+    "name", [b"X-HTTP-Method-Override", b"X-Method-Override", b"X-HTTP-Method"]
+)
 def test_response_to_a_method_override_is_not_shared(target: Target, name: bytes) -> None:
     path = target.fresh_path("override")
     target.get(path, name + b": DELETE")

@@ -1,6 +1,7 @@
-"""Encodes what a site's sitemap and robots.txt publish, for zig/src/shared/publishing/published_urls.zig.
+"""Encodes what a site's sitemap and robots.txt publish.
 
 A page takes 8 bytes, so a publication has all listed pages, also those that are too many to check.
+zig/src/shared/publishing/published_urls.zig reads it.
 """
 
 from __future__ import annotations
