@@ -7,6 +7,7 @@ const dot_segments = @import("../src/http/dot_segments.zig");
 const request_parser = @import("../src/http/request_parser.zig");
 const request_semantics = @import("../src/http/request_semantics.zig");
 const origin_fuzz = @import("origin_fuzz.zig");
+const page_fuzz = @import("page_fuzz.zig");
 const rate_limit = @import("../src/rules/rate_limit.zig");
 const response_headers = @import("../src/rules/response_headers.zig");
 const rule_table = @import("../src/rules/rule_table.zig");
@@ -50,7 +51,7 @@ pub fn init(name: []const u8, table: []const u8) !Target {
     table_seeds[0] = table;
     if (mem.eql(u8, name, "geo")) return .{ .run = locateAddresses, .seeds = &table_seeds };
     site_table = try Table.create(table);
-    const Name = enum { path, template, signature, response, miss, request, table };
+    const Name = enum { path, template, signature, response, page, miss, request, table };
     return switch (std.meta.stringToEnum(Name, name) orelse return error.UnknownTarget) {
         .path => .{ .run = matchPath, .seeds = &.{ "/a/*?/a/b", "*.css?/a.css" } },
         .template => .{ .run = expandTemplates, .seeds = &.{ "/img/a/b", "/img" } },
@@ -59,6 +60,11 @@ pub fn init(name: []const u8, table: []const u8) !Target {
             .run = origin_fuzz.readResponse,
             .seeds = &origin_fuzz.responses,
             .dictionary = &origin_fuzz.dictionary,
+        },
+        .page => .{
+            .run = page_fuzz.readPage,
+            .seeds = &page_fuzz.pages,
+            .dictionary = &page_fuzz.dictionary,
         },
         .miss => .{
             .run = handleMiss,

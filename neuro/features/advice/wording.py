@@ -51,7 +51,7 @@ UNSTABLE_WITH_COOKIE: Final = (
 )
 TTL_RISK: Final = (
     "Requests with a session cookie bypass the cache. Confirm only if anonymous visitors get the "
-    "same pages, whatever their address."
+    "same pages, whatever their country and device."
 )
 BYPASS_IF_PERSONAL: Final = "If that content is personal, add a bypass rule first."
 

@@ -52,10 +52,11 @@ FIELDS = (
 )
 CONSENTS = (
     ("CookieConsent=yes", "CookieConsent=no"),
+    ("euconsent-v2=CPx1AAB.yes1", "euconsent-v2=CPx1AAB.no12"),
     ("cmplz_marketing=allow", "cmplz_marketing=deny"),
     ("OptanonConsent=id=ID&groups=C0004%3A1", "OptanonConsent=id=ID&groups=C0004%3A0"),
 )
-_CONSENTED = re.compile(r"=yes|=allow|C0004%3A1")
+_CONSENTED = re.compile(r"[=.]yes|=allow|C0004%3A1")
 
 
 class Page(NamedTuple):

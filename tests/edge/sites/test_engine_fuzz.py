@@ -81,7 +81,16 @@ def test_no_input_breaks_an_invariant(tmp_path: Path) -> None:
     table = encode_sites([SiteRules(site)])
     guided = {
         target: fuzz(program, table, target, RUN_COUNT, "guided")
-        for target in ("path", "template", "signature", "response", "miss", "request", "table")
+        for target in (
+            "path",
+            "template",
+            "signature",
+            "response",
+            "page",
+            "miss",
+            "request",
+            "table",
+        )
     }
     fuzz(program, DATABASE, "geo", RUN_COUNT, "guided")
     # Without working instrumentation, both runs would cover the same.

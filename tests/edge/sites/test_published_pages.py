@@ -62,14 +62,13 @@ async def test_link_counts_once_robots_txt_is_known(origin):
     ("lines", "status", "is_published"),
     [
         ((FRESH, b"Content-Encoding: gzip"), b"200 OK", True),
-        ((FRESH, b"Location: http://site.test/a"), b"301 Moved", True),
         ((FRESH, b"X-Robots-Tag: noindex, nofollow"), b"200 OK", False),
         ((FRESH,), b"404 Not Found", False),
         ((b"Cache-Control: no-cache", b'ETag: "1"'), b"200 OK", False),
     ],
 )
 async def test_only_a_shared_response_publishes(origin, lines, status, is_published):
-    body = b"" if b"301" in status else b"<a href=a>"
+    body = b"<a href=a>"
     is_encoded = b"Content-Encoding: gzip" in lines
     origin.gives(b"/b", gzip.compress(body) if is_encoded else body, TEXT, *lines, status=status)
     origin.gives(b"/a", b"", TEXT)
@@ -77,6 +76,16 @@ async def test_only_a_shared_response_publishes(origin, lines, status, is_publis
         publish_list(edge)
         await edge.get(b"/b", b"Accept-Encoding: gzip")
         assert await is_shared(edge, b"/a") == is_published
+
+
+@pytest.mark.parametrize("listed", [(), (b"/a",)])
+async def test_only_the_redirect_of_a_published_url_publishes(origin, listed):
+    origin.gives(b"/a", b"", FRESH, b"Location: http://site.test/a/", status=b"301 Moved")
+    origin.gives(b"/a/", b"", TEXT)
+    async with run_site(origin) as edge:
+        publish_list(edge, *listed)
+        await edge.get(b"/a")
+        assert await is_shared(edge, b"/a/") == bool(listed)
 
 
 async def test_engine_and_sitemap_reader_agree_on_robots_txt(origin):
@@ -216,7 +225,10 @@ async def test_visitors_with_the_same_consent_get_hits_after_one_comparison(orig
     render_each(origin, b"/a", b"text <!-- %d ms -->")
 
     async def get(visitor, choice):
-        cookie = b"Cookie: _ga=1; cookieyes-consent=consentid:a%d,analytics:%b" % (visitor, choice)
+        cookie = b"Cookie: _ga=1; cookieyes-consent=consentid:visitor%d,analytics:%b" % (
+            visitor,
+            choice,
+        )
         return (await edge.get(b"/a", *BROWSER, cookie)).cache_status
 
     async with run_site(origin) as edge:

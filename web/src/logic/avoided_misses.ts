@@ -19,7 +19,7 @@ export function listMechanisms(savings: SavingsTotal): Mechanism[] {
       avoided: savings.sitemap_avoided, savedMs: savings.sitemap_saved_ms, requests: savings.sitemap_fetches,
     },
     {
-      name: "Background checks", text: "Pages are served after their TTL while the origin is watched for changes",
+      name: "Background checks", text: "Pages are served after the TTL of a rule while the origin is watched for changes",
       avoided: savings.checks_avoided, savedMs: savings.checks_saved_ms, requests: Math.max(0, savings.checks - savings.sitemap_fetches),
     },
     {

@@ -186,7 +186,7 @@ pub fn storeOrPass(miss: *Miss, scratch: *Scratch) Error!void {
 fn checkFields(miss: *Miss, scratch: *Scratch, response: *const Transformed) Error!bool {
     if (publishing.awaitsPage(miss)) return false;
     if (miss.fetch.?.phase == .failed) return true; // `store` handles an incomplete body.
-    const reason: Reason = switch (publishing.compareFields(miss)) {
+    const reason: Reason = switch (publishing.recordFields(miss)) {
         .constant => return true,
         .unknown => {
             try reducing.resend(miss, scratch);

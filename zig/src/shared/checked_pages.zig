@@ -35,6 +35,8 @@ const removal_grace_ms = 30_000;
 const removal_report_gap_ms = 60_000;
 /// The removed files that a node remembers. One that loses its slot is served for another period.
 const removal_count = 4096;
+/// Files that displaced each other would outdate the pages again and again.
+const removal_ways = 16;
 /// How much too early a cutoff can appear, because it has been converted between clocks.
 const clock_error_ms = 100;
 const summary_count = 1024;
@@ -411,8 +413,8 @@ pub const CheckedPages = struct {
         defer self.mutex.unlock();
         const site = self.sites.getPtr(file.copy.site_id) orelse return .unused;
         const now_ms: i64 = @intCast(now.monotonic_ms);
-        const removal = &self.removals[file.identity % removal_count];
         if (!site.mayNeed(file, now)) return .unused;
+        const removal = self.findRemoval(file.identity);
         if (removal.identity != file.identity) {
             removal.* = .{ .identity = file.identity, .seen_ms = now_ms, .report_due_ms = now_ms };
         }
@@ -424,6 +426,17 @@ pub const CheckedPages = struct {
         if (now_ms < removal.report_due_ms) return .used;
         removal.report_due_ms = now_ms + removal_report_gap_ms;
         return .newly_used;
+    }
+
+    /// Return the entry of a file, or else the oldest one that it may replace.
+    fn findRemoval(self: *CheckedPages, identity: u64) *Removal {
+        const ways = self.removals[identity % (removal_count - removal_ways) ..][0..removal_ways];
+        var oldest = &ways[0];
+        for (ways) |*removal| {
+            if (removal.identity == identity) return removal;
+            if (removal.seen_ms < oldest.seen_ms) oldest = removal;
+        }
+        return oldest;
     }
 
     pub fn recordServed(self: *CheckedPages, fetch_time_us: u64) void {

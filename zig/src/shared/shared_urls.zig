@@ -95,6 +95,11 @@ pub const SharedUrls = struct {
         return rejection.client == @as(u11, @truncate(client orelse return false));
     }
 
+    /// Whether the reduced request of some client has been rejected recently.
+    pub fn hasRejection(self: *const SharedUrls, url: u64, now_ms: u64) bool {
+        return self.findRejection(url, now_ms) != null;
+    }
+
     fn findRejection(self: *const SharedUrls, url: u64, now_ms: u64) ?Rejection {
         const rejection = self.rejections[url % rejection_slot_count].load(.monotonic);
         if (rejection.tag != @as(u20, @truncate(tagOf(url)))) return null;

@@ -1,6 +1,6 @@
 """Encodes what a site's sitemap and robots.txt publish.
 
-A page takes 8 bytes, so a publication has all listed pages, also those that are too many to check.
+A page is encoded in 8 bytes, so all listed pages fit, also those that are too many to check.
 zig/src/shared/publishing/published_urls.zig reads it.
 """
 

@@ -354,6 +354,9 @@ class SitemapReader:
             if not is_missing and (error.ends_read or not (self._roots or self._configured)):
                 raise
             content = None if is_missing or not self._roots else self._robots
+            self._has_read_robots |= is_missing
+        else:
+            self._has_read_robots = True
         content = content or Content(url, b"", None, None)
         content = content._replace(body=content.body[: robots.BYTES_MAX])
         if content.body != self._robots.body:
@@ -364,7 +367,6 @@ class SitemapReader:
                 file.digest = None
                 file.is_due = True
         self._robots = content
-        self._has_read_robots = True
 
     async def _search_further(self, origin_s_max: float) -> None:
         """Search for a sitemap that is not at its usual URL: in the root, in the directory that

@@ -20,6 +20,7 @@ const decoder = @import("../../compression/decoder.zig");
 const implicit_vary = @import("../../rules/implicit_vary.zig");
 const page_content = @import("../../rules/origin/page_content.zig");
 const published_urls = @import("../../shared/publishing/published_urls.zig");
+const upstream_fetch = @import("../../upstream/fetch.zig");
 const Coding = @import("../../compression/encoder.zig").Coding;
 const Input = @import("../state/input.zig").Input;
 const Lines = @import("../../http/response_parser.zig").Lines;
@@ -31,8 +32,6 @@ const Scratch = @import("../../http/scratch.zig").Scratch;
 /// shared. Reading this much takes about 10 ms.
 const page_bytes_max = 4 << 20;
 const page_ms_max = 10_000;
-/// The most links that one page publishes, so that it cannot displace those of all others.
-const links_max = 8192;
 
 // ---------------------------------------------------------------- published URLs
 
@@ -51,14 +50,16 @@ pub fn isListed(input: *const Input) bool {
 
 /// Whether the site has published the URL of a miss.
 pub fn isPublished(miss: *const Miss, scratch: *Scratch) Scratch.Error!bool {
-    const input = &miss.input;
+    return isUrlPublished(&miss.input, try hasSharedCopy(miss, scratch));
+}
+
+/// The links are lost at a restart, but `was_shared` shows that there has been one.
+fn isUrlPublished(input: *const Input, was_shared: bool) bool {
     const urls, const site_id = .{ &input.loop().shared.published_urls, input.owner() };
     const target = targetOf(input);
     if (std.mem.eql(u8, target, "/") or input.is_published) return true;
     const hash = published_urls.hashTarget(target) orelse return false;
     if (urls.isListed(site_id, hash) or urls.has(site_id, .node, hash)) return true;
-    // The links are lost at a restart, but a shared copy shows that there was one.
-    const was_shared = try hasSharedCopy(miss, scratch);
     if (!was_shared and !urls.has(site_id, .link, hash)) return false;
     // Only the background checks read robots.txt.
     return urls.isAllowed(site_id, target) orelse
@@ -80,11 +81,12 @@ fn hasSharedCopy(miss: *const Miss, scratch: *Scratch) Scratch.Error!bool {
 }
 
 /// Publish the links of a page that has just been stored or revalidated, or the target of such a
-/// redirect.
+/// redirect. An origin may redirect any URL, for example to add a slash, so that must be published.
 pub fn recordLinks(input: *const Input, object: *Object) void {
     if (!input.snapshot.site.origin.shares_published) return;
     if (object.expires() <= object.born() or input.request.message.isPersonal()) return;
     if (Lines.find(object.headers(), "location")) |location| {
+        if (!isUrlPublished(input, false)) return;
         var links = page_content.Links.init(input.primaryKey(), "");
         return addLink(input, hashLink(input, links.resolve(location.value) orelse return));
     }
@@ -96,13 +98,9 @@ pub fn recordLinks(input: *const Input, object: *Object) void {
     const page = Page.ofObject(input, object) orelse return;
     defer page.deinit();
     var links = page_content.Links.init(input.primaryKey(), page.text);
-    var hashes: [links_max]?u64 = undefined;
+    var hashes: [page_content.links_max]?u64 = undefined;
     var count: usize = 0;
-    while (links.next()) |target| {
-        if (count == hashes.len) continue;
-        hashes[count] = hashLink(input, target);
-        count += 1;
-    }
+    while (links.next()) |target| : (count += 1) hashes[count] = hashLink(input, target);
     if (links.is_forbidden) return;
     for (hashes[0..count]) |hash| addLink(input, hash);
 }
@@ -141,17 +139,19 @@ pub fn awaitsPage(miss: *Miss) bool {
     const fetch = miss.fetch.?;
     if (fetch.phase == .done or fetch.phase == .failed) return false;
     if (miss.reduction.request.has_awaited_page) return false;
-    if ((fetch.reading.head.content_length orelse 0) > page_bytes_max) return false;
+    const is_under_pressure = miss.loop().shared.buffer_budget.isUnderPressure();
+    const bytes_max: u32 = if (is_under_pressure) upstream_fetch.window_bytes else page_bytes_max;
+    if ((fetch.reading.head.content_length orelse 0) > bytes_max) return false;
     miss.reduction.request.has_awaited_page = true;
     if (miss.stage != .buffering) miss.enter(.buffering);
-    fetch.window = page_bytes_max + 1;
+    fetch.window = bytes_max + 1;
     fetch.setAlarm(page_ms_max);
     fetch.wake();
     return true;
 }
 
-/// Compare the form fields of the origin's page with those of earlier renderings.
-pub fn compareFields(miss: *Miss) Fields {
+/// Record the form fields of the origin's page, and compare them with those of earlier renderings.
+pub fn recordFields(miss: *Miss) Fields {
     const input = &miss.input;
     const page = Page.ofResponse(miss) orelse return .unreadable;
     defer page.deinit();
@@ -178,7 +178,8 @@ pub fn needsOwnPage(miss: *const Miss) bool {
     return stale.traits.kind.is_page;
 }
 
-/// Whether a client's consent cookies might change a cached page.
+/// Whether a client's consent cookies might change a cached page. The first call for a copy reads
+/// it, and remembers its hash.
 pub fn mayDependOnConsent(input: *const Input, object: *Object) bool {
     const loop, const request = .{ input.loop(), &input.snapshot.request };
     if (input.isAnonymous() or audience_check.fitsConsent(loop, request, object)) return false;

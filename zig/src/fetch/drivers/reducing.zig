@@ -417,7 +417,8 @@ pub fn withhold(miss: *Miss, action: Action) void {
     loop.shared.cache_locks.forgetUncacheable(miss.cache.key, loop.now_ms);
     miss.releaseLock(.retry_lookup);
     // All visitors may have consent cookies, so that no client's request would store the copy.
-    if (publishing.needsOwnPage(miss)) _ = background.start(miss, .fill);
+    const has_failed = tableOf(&miss.input).hasRejection(urlOf(&miss.input), loop.now_ms);
+    if (publishing.needsOwnPage(miss) and !has_failed) _ = background.start(miss, .fill);
 }
 
 /// Record that the response to a reduced request could not be shared because of its content. A

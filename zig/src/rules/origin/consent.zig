@@ -5,13 +5,22 @@
 //! once the origin has sent the same page to a visitor who has made the same choices.
 //!
 //! Most banners add an ID and the time to their cookie, as in `id:8f3a07,ads:true,utc:1700000000`.
-//! These are left out, or no two visitors would have the same choices.
+//! These are left out, or no two visitors would have the same choices. Any other text counts as a
+//! choice, so an unknown format costs hits, and causes no wrong page.
 
 const std = @import("std");
 const parameters = @import("../conditions/parameters.zig");
 const IgnoredCookies = @import("../ignored_cookies.zig").IgnoredCookies;
 const Request = @import("../../http/request_semantics.zig").Request;
 const Wyhash = std.hash.Wyhash;
+
+/// Browsers send no longer cookie (RFC 6265 section 6.1).
+const value_bytes_max = 4096;
+/// How the names of the fields with an ID or a time end, as in `consentId` and `datestamp`.
+const serial_suffixes = [_][]const u8{
+    "date", "expires", "id", "key", "rand", "stamp", "time", "token", "utc",
+};
+const serial_bytes_min = 6;
 
 /// Return a hash of a request's choices, or 0 if it has none of the cookies in `names`.
 pub fn hashChoices(names: IgnoredCookies, request: *const Request) u64 {
@@ -24,46 +33,53 @@ pub fn hashChoices(names: IgnoredCookies, request: *const Request) u64 {
     return sum;
 }
 
-fn hashCookie(name: []const u8, value: []const u8) u64 {
+pub fn hashCookie(name: []const u8, value: []const u8) u64 {
     var hash = Wyhash.hash(0, name);
-    var words = Words{ .rest = value };
-    var count: usize = 0;
-    while (words.next()) |word| : (count += 1) {
-        if (isChoice(word)) hash = Wyhash.hash(hash, word);
+    if (value.len > value_bytes_max) return Wyhash.hash(hash, value);
+    var buffer: [value_bytes_max]u8 = undefined;
+    @memcpy(buffer[0..value.len], value);
+    var rest: []const u8 = std.Uri.percentDecodeInPlace(buffer[0..value.len]);
+    while (rest.len > 0) {
+        const field = rest[0..measureField(rest)];
+        if (!isSerial(field)) hash = Wyhash.hash(hash, field);
+        rest = rest[field.len..];
     }
-    // A single word, such as a bit mask or Base64, cannot be taken apart.
-    return if (count == 1) Wyhash.hash(hash, value) else hash;
+    return hash;
 }
 
-/// Whether a word is like `marketing`, `True`, `NO` or `1`, and unlike an ID or a time.
-fn isChoice(word: []const u8) bool {
-    if (word.len == 1) return true;
-    const isOfCase = if (std.ascii.isUpper(word[1])) &std.ascii.isUpper else &std.ascii.isLower;
-    for (word[1..]) |byte| {
-        if (!isOfCase(byte)) return false;
+/// Return the length of the first field in JSON or in a query, with the delimiter that ends it.
+fn measureField(text: []const u8) usize {
+    var is_quoted = false;
+    for (text, 1..) |byte, length| {
+        if (byte == '"') is_quoted = !is_quoted;
+        if (!is_quoted and std.mem.indexOfScalar(u8, ",&{}[]|", byte) != null) return length;
     }
-    return std.ascii.isAlphabetic(word[0]);
+    return text.len;
 }
 
-/// Iterates over runs of letters and digits. A percent-encoded byte separates two words.
-const Words = struct {
-    rest: []const u8,
-
-    fn next(self: *Words) ?[]const u8 {
-        while (self.rest.len > 0 and !std.ascii.isAlphanumeric(self.rest[0])) {
-            self.rest = self.rest[if (self.rest[0] == '%') @min(3, self.rest.len) else 1..];
-        }
-        var length: usize = 0;
-        while (length < self.rest.len and std.ascii.isAlphanumeric(self.rest[length])) length += 1;
-        defer self.rest = self.rest[length..];
-        return if (length > 0) self.rest[0..length] else null;
+/// Whether a field is an ID or a time, such as `"uid":"8f3a07"` or `2027-01-09T20:00:00Z`.
+fn isSerial(field: []const u8) bool {
+    const name_end = std.mem.indexOfAny(u8, field, ":=") orelse return false;
+    const name, const value = .{ std.mem.trim(u8, field[0..name_end], "\""), field[name_end + 1 ..] };
+    if (value.len <= serial_bytes_min or std.mem.indexOfAny(u8, value, "0123456789") == null) {
+        return false;
     }
-};
+    for (serial_suffixes) |suffix| {
+        if (std.ascii.endsWithIgnoreCase(name, suffix)) return true;
+    }
+    return name.len == "2027-01-09T20".len and name[4] == '-' and name[7] == '-' and name[10] == 'T';
+}
 
 test "consent: visitors with the same choices have the same hash" {
     for ([_]struct { []const u8, []const u8, bool }{
         .{ "{stamp:%27aB3+x9Q==%27%2Cads:true}", "{stamp:%27Zk7/1pLm==%27%2Cads:true}", true },
         .{ "id=8f3a07&utc=1700000000&C0002:1", "id=77c1d2&utc=1800000000&C0002:1", true },
+        .{ "2027-01-09T20:00:00.000Z", "2027-02-10T08:15:00.000Z", true },
+        .{ "{\"expires\":\"Sat, 9 Jan\",\"a\":1}", "{\"expires\":\"Sun, 3 May\",\"a\":1}", true },
+        .{ "CPxy1AAB.YAAAAAAA", "CPxy1AgB.YAAAAAAA", false },
+        .{ "[\"necessary\"]", "[\"necessary\",\"youtubeEmbed\"]", false },
+        .{ "[{\"id\":\"youtube\"}]", "[{\"id\":\"vimeo\"}]", false },
+        .{ "level=12&paid=true", "level=15&paid=true", false },
         .{ "groups=C0001%3A1%2CC0002%3A0", "groups=C0001%3A1%2CC0002%3A1", false },
         .{ "%7B%22video%22%3Atrue%7D", "%7B%22video%22%3Afalse%7D", false },
         .{ "yes", "no", false },

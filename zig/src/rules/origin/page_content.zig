@@ -11,6 +11,9 @@ const Wyhash = std.hash.Wyhash;
 
 /// A longer link is ignored, as by crawlers.
 pub const url_bytes_max = 2048;
+/// The most links that are read of one page. This bounds the work, and keeps the page from
+/// displacing the links of all others.
+pub const links_max = 8192;
 
 // -- Form fields.
 
@@ -86,6 +89,7 @@ pub const Links = struct {
     base: ?Reference,
     /// Whether the page has asked crawlers to follow none of its links, including earlier ones.
     is_forbidden: bool = false,
+    count: u32 = 0,
     base_buffer: [url_bytes_max]u8 = undefined,
     buffer: [url_bytes_max]u8 = undefined,
 
@@ -98,10 +102,14 @@ pub const Links = struct {
         while (self.tokens.next()) |token| {
             if (token.is("meta") and html.hasWord(token.find("name") orelse "", &.{"robots"})) {
                 if (forbidsFollowing(token.find("content") orelse "")) self.is_forbidden = true;
+            } else if (self.count == links_max) {
+                continue;
             } else if (token.is("base")) {
+                self.count += 1;
                 const target = self.resolve(token.find("href") orelse continue);
                 self.base = if (target) |text| self.keepBase(text) else null;
             } else if (findFollowed(token)) |url| {
+                self.count += 1;
                 return self.resolve(url) orelse continue;
             }
         }
@@ -188,6 +196,16 @@ test "page content: only the links that a crawler would follow on the own host a
     try testing.expect(!links.is_forbidden);
 
     links = Links.init("https://site.test/", "<meta name=robots content='noindex,nofollow'>");
+    try testing.expect(links.next() == null and links.is_forbidden);
+}
+
+test "page content: the number of links is limited, but a later nofollow counts" {
+    const page = try testing.allocator.alloc([11]u8, links_max + 10);
+    defer testing.allocator.free(page);
+    @memset(page, "<a href=/a>".*);
+    page[links_max + 1 ..][0..3].* = .{ "<meta name=".*, "robots cont".*, "ent=none  >".* };
+    var links = Links.init("https://site.test/", std.mem.sliceAsBytes(page));
+    for (0..links_max) |_| try testing.expectEqualStrings("/a", links.next().?);
     try testing.expect(links.next() == null and links.is_forbidden);
 }
 

@@ -109,7 +109,7 @@ pub const PublishedUrls = struct {
     /// `Robots.allows` in neuro/edge/parsing/robots.py.
     pub fn isAllowed(self: *PublishedUrls, site_id: u32, target: []const u8) ?bool {
         var buffer: [target_bytes_max]u8 = undefined;
-        const decoded = decode(target, &buffer) orelse return false;
+        const decoded = decode(target, "/", &buffer) orelse return false; // RFC 9309 section 2.2.2.
         self.mutex.lock();
         defer self.mutex.unlock();
         const site = self.sites.getPtr(site_id) orelse return null;
@@ -120,15 +120,15 @@ pub const PublishedUrls = struct {
     }
 };
 
-/// Return a hash of a request target that is the same on all nodes, and for all spellings of its
-/// percent-encoding. Returns null if the target is too long.
+/// Return a hash of a request target that is the same on all nodes, and for all equivalent spellings
+/// of its percent-encoding. Returns null if the target is too long.
 pub fn hashTarget(target: []const u8) ?u64 {
     var buffer: [target_bytes_max]u8 = undefined;
-    return std.hash.XxHash64.hash(0, decode(target, &buffer) orelse return null);
+    return std.hash.XxHash64.hash(0, decode(target, "/?#&=;+%", &buffer) orelse return null);
 }
 
-/// Decode all escapes except that of a slash (RFC 9309 section 2.2.2).
-fn decode(target: []const u8, buffer: *[target_bytes_max]u8) ?[]const u8 {
+/// Decode all escapes except those of the bytes in `reserved`, which become uppercase.
+fn decode(target: []const u8, reserved: []const u8, buffer: *[target_bytes_max]u8) ?[]const u8 {
     if (target.len > buffer.len) return null;
     if (std.mem.indexOfScalar(u8, target, '%') == null) return target;
     var decoded = std.ArrayList(u8).initBuffer(buffer);
@@ -136,7 +136,9 @@ fn decode(target: []const u8, buffer: *[target_bytes_max]u8) ?[]const u8 {
     while (rest.len > 0) {
         var byte: [1]u8 = undefined;
         if (rest[0] == '%' and rest.len >= 3 and isHex(rest[1..3], &byte)) {
-            decoded.appendSliceAssumeCapacity(if (byte[0] == '/') "%2F" else &byte);
+            const escape = "%" ++ std.fmt.bytesToHex(byte, .upper);
+            const is_reserved = std.mem.indexOfScalar(u8, reserved, byte[0]) != null;
+            decoded.appendSliceAssumeCapacity(if (is_reserved) escape else &byte);
             rest = rest[3..];
         } else {
             decoded.appendAssumeCapacity(rest[0]);
@@ -160,7 +162,8 @@ fn compare(one: u64, other: u64) std.math.Order {
     return std.math.order(one, other);
 }
 
-test "published URLs: the spelling of an escape does not matter, except for a slash" {
+test "published URLs: the spelling of an escape does not matter, except for a delimiter" {
     try std.testing.expectEqual(hashTarget("/café%2f%zz%"), hashTarget("/caf%c3%A9%2F%zz%"));
     try std.testing.expect(hashTarget("/a/b") != hashTarget("/a%2Fb"));
+    try std.testing.expect(hashTarget("/s?q=a&delete=1") != hashTarget("/s?q=a%26delete%3D1"));
 }
