@@ -79,19 +79,8 @@ def test_no_input_breaks_an_invariant(tmp_path: Path) -> None:
         (tmp_path / name).chmod(0o600)
     site = read_site(SITE.format_map({name: tmp_path / name for name in files}))
     table = encode_sites([SiteRules(site)])
-    guided = {
-        target: fuzz(program, table, target, RUN_COUNT, "guided")
-        for target in (
-            "path",
-            "template",
-            "signature",
-            "response",
-            "page",
-            "miss",
-            "request",
-            "table",
-        )
-    }
+    targets = ("path", "template", "signature", "response", "page", "miss", "request", "table")
+    guided = {target: fuzz(program, table, target, RUN_COUNT, "guided") for target in targets}
     fuzz(program, DATABASE, "geo", RUN_COUNT, "guided")
     # Without working instrumentation, both runs would cover the same.
     blind = fuzz(program, table, "path", RUN_COUNT, "blind")

@@ -60,14 +60,15 @@ fn measureField(text: []const u8) usize {
 /// Whether a field is an ID or a time, such as `"uid":"8f3a07"` or `2027-01-09T20:00:00Z`.
 fn isSerial(field: []const u8) bool {
     const name_end = std.mem.indexOfAny(u8, field, ":=") orelse return false;
-    const name, const value = .{ std.mem.trim(u8, field[0..name_end], "\""), field[name_end + 1 ..] };
+    const name = std.mem.trim(u8, field[0..name_end], "\"");
+    const value = field[name_end + 1 ..];
     if (value.len <= serial_bytes_min or std.mem.indexOfAny(u8, value, "0123456789") == null) {
         return false;
     }
     for (serial_suffixes) |suffix| {
         if (std.ascii.endsWithIgnoreCase(name, suffix)) return true;
     }
-    return name.len == "2027-01-09T20".len and name[4] == '-' and name[7] == '-' and name[10] == 'T';
+    return name.len == "2027-01-09T20".len and name[4] == '-' and name[10] == 'T';
 }
 
 test "consent: visitors with the same choices have the same hash" {

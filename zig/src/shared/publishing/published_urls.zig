@@ -106,10 +106,10 @@ pub const PublishedUrls = struct {
     }
 
     /// Whether robots.txt allows a request target, or null if it has not been read. Mirrors
-    /// `Robots.allows` in neuro/edge/parsing/robots.py.
+    /// `Robots.allows` in neuro/edge/parsing/robots.py (RFC 9309 section 2.2.2).
     pub fn isAllowed(self: *PublishedUrls, site_id: u32, target: []const u8) ?bool {
         var buffer: [target_bytes_max]u8 = undefined;
-        const decoded = decode(target, "/", &buffer) orelse return false; // RFC 9309 section 2.2.2.
+        const decoded = decode(target, "/", &buffer) orelse return false;
         self.mutex.lock();
         defer self.mutex.unlock();
         const site = self.sites.getPtr(site_id) orelse return null;
