@@ -456,6 +456,15 @@ def hash_targets(targets: Collection[bytes | str]) -> bytes:
     return result
 
 
+def hash_form_fields(page: bytes | str, ignored: Collection[bytes | str]) -> int:
+    """Return a hash of a page's form fields, except those whose name is in `ignored`.
+
+    Calls `hash_form_fields` in zig/src/interface/functions.zig.
+    """
+    result: int = call("hash_form_fields", page, ignored)
+    return result
+
+
 def make_key(site: int, request: SiteRequest) -> bytes | None:
     """Return a request's cache key, or null if the request exceeds a limit.
 

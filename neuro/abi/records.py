@@ -883,6 +883,7 @@ class Reason(StrEnum):
     UNKEYED_HEADER = "unkeyed-header"
     CLIENT_HEADERS = "client-headers"
     UNPUBLISHED = "unpublished"
+    COPY_REFUSED = "copy-refused"
     PERSONAL_FORM = "personal-form"
     UNREADABLE_PAGE = "unreadable-page"
     CONSENT_COOKIE = "consent-cookie"

@@ -201,6 +201,8 @@ def _describe_advice(response: ExplainResponse, *, has_cluster_config: bool) -> 
     advice = response.get("advice")
     if not advice:
         return []
+    if not advice["lines"]:
+        return [f"{advice['text']}."]
     lines = [f"{advice['text']}, add before the site's other rules:"]
     lines += (_INDENT + line for line in advice["lines"])
     if "[site.key]" in advice["lines"]:

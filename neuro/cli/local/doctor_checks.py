@@ -188,7 +188,7 @@ def _describe_site_test(site: SiteConfig, test: SiteTest) -> Iterator[CheckResul
     is_mostly_cached = 2 * len(cached) > len(test["pages"])
     if not test["pages"]:
         yield CheckResult("info", CACHING, text)
-    elif cached and test["recipe"] and not site.recipe:
+    elif test["recipe"] and not site.recipe:
         action = f'add `recipe = "{test["recipe"]}"` to the site\n{test["limits"]}'
         yield CheckResult("warn", CACHING, text, action)
     else:

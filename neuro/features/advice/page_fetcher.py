@@ -27,6 +27,7 @@ from neuro.config.sites.recipe_detection import suggest_recipe
 from neuro.edge.browser_headers import NAVIGATION_HEADERS
 from neuro.edge.origins.client import serialize_request
 from neuro.edge.origins.direct_request import DirectResponse, send_directly
+from neuro.edge.parsing.content_decoding import decode_start
 from neuro.edge.parsing.page_regions import NAME_LENGTH_MAX
 from neuro.edge.parsing.page_tokens import PAGE_BYTES_MAX, PageTokens, keep_addresses
 from neuro.edge.parsing.sitemap_listing import BLOCK_BYTES_MAX, FileEntries, Url, split_url
@@ -95,6 +96,8 @@ class ComparedPage(NamedTuple):
     place: str
     """The header or the region of the first difference."""
     has_token: bool
+    has_personal_form: bool
+    """Whether a form field differs between two requests, so that no recipe shares the page."""
     dependencies: Sequence[Dependency]
     """The request headers that change it, although they select no variant in the cache."""
 
@@ -351,8 +354,18 @@ class PageFetcher:
                 difference = Difference.REQUEST
                 place = str(error)
         has_token = (await self._find_tokens(first.response)).has_named_token
+        has_personal_form = difference is Difference.REQUEST and await asyncio.to_thread(
+            lambda: len(set(map(self._hash_fields, responses))) > 1
+        )
         headers = [each.headers for each in responses]
-        return ComparedPage(first.url, headers, difference, place, has_token, dependencies)
+        return ComparedPage(
+            first.url, headers, difference, place, has_token, has_personal_form, dependencies
+        )
+
+    def _hash_fields(self, response: DirectResponse) -> int:
+        coding = response.headers.get(b"content-encoding")
+        page = decode_start(bytes(response.body), coding, PAGE_BYTES_MAX)
+        return calls.hash_form_fields(page, self._rules.config.key.ignored_fields)
 
     async def _find_dependencies(self, page: FetchedPage) -> list[Dependency]:
         found = []

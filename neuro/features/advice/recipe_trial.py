@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from functools import cached_property
 from typing import TYPE_CHECKING
 
 from neuro.abi import calls
@@ -52,6 +53,12 @@ class Trial:
         key = replace(self.config.key, cookies=self.config.key.cookies + added.key.cookies)
         config = replace(self.config, key=key, ttl=added.ttl + self.config.ttl)
         return Trial(config, self.policy, self._now_s)
+
+    @cached_property
+    def for_personal_forms(self) -> Trial:
+        """The trial for pages with a form field that differs at each request."""
+        ttl = tuple(rule for rule in self.config.ttl if not rule.published_only)
+        return Trial(replace(self.config, ttl=ttl), self.policy, self._now_s)
 
     def bypasses(self, url: bytes) -> bool:
         """Whether a rule keeps a request from the cache."""

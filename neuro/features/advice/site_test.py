@@ -108,13 +108,13 @@ _ADOPTION: Final = (
     "pages of that URL. Absolute links in them still lead there."
 )
 _LIMITS: Final = (
-    "The test cannot see other pages, or what depends on a visitor's country or exact address, "
-    "such as prices or an allowlist. Add a bypass rule for such pages."
+    "The test cannot see other pages, or what depends on a visitor's country, such as prices. Add "
+    "a bypass rule for such pages."
 )
 _NO_EVIDENCE: Final = "No recipe is recommended, because the test has seen no public page to cache."
 _OVERRULE: Final = (
-    "If all anonymous visitors may get the same pages, whatever their address, set "
-    '`recipe = "{recipe}"` in the `[[site]]` table, or pass `--for {recipe}` to `config init`.'
+    "If all anonymous visitors may get the same pages, create the configuration with "
+    '`config init --for {recipe}`, or set `recipe = "{recipe}"` in an existing `[[site]]` table.'
 )
 _RETEST: Final = "Otherwise, correct the cause, and run `neurocache doctor` to repeat the test."
 _EXCLUDE: Final = (
@@ -342,7 +342,8 @@ def _choose_recipe(own: Trial, suggested: str, pages: Sequence[ComparedPage]) ->
 
 
 def _is_cached(trial: Trial, page: ComparedPage) -> bool:
-    return any(trial.would_cache(_get_url(page), headers) for headers in page.responses)
+    rules = trial.for_personal_forms if page.has_personal_form else trial
+    return any(rules.would_cache(_get_url(page), headers) for headers in page.responses)
 
 
 def _count_cached(trial: Trial, pages: Sequence[ComparedPage]) -> int:
@@ -507,6 +508,8 @@ def _find_obstacle(trial: Trial, page: ComparedPage) -> _Obstacle:
         return _Obstacle("set-cookie", cookies)
     if vary := select_blocking(b"vary"):
         return _Obstacle("vary", vary)
+    if page.has_personal_form:
+        return _Obstacle("personal-form")
     if trial.would_cache(url, page.responses[0].without(b"content-security-policy")):
         return _Obstacle("csp-nonce")
     if page.difference is not Difference.NONE:

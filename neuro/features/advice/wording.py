@@ -15,6 +15,7 @@ _NAMES_SHOWN: Final = 5
 _CAUSES: Final = {
     "private": "the origin marks them `private` or `no-store`",
     "unstable": "their content changes with every request, as with a CSRF token or a timestamp",
+    "personal-form": "a form field differs at each request",
     "set-cookie": "the origin sets a cookie on them: {names}",
     "cookie": "their requests have cookies that count as a login: {names}",
     "no-ttl": "the origin gives them no TTL, or a TTL of 0",
@@ -33,6 +34,7 @@ ACTIONS: Final = {
         f"is Drupal, {DRUPAL_SETTING}. If it is MediaWiki, {MEDIAWIKI_SETTING}."
     ),
     "unstable": "They cannot be shared, unless the application loads the changing part separately.",
+    "personal-form": "If visitors may share the field, add its name to `key.ignored_fields`.",
     "set-cookie": "Make the application set cookies only when needed, such as at the login.",
     "no-ttl": (
         "If they are the same for all anonymous clients, make the origin send a positive "

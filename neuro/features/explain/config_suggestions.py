@@ -21,6 +21,12 @@ _NO_LIFETIME: Final = ("no-explicit-freshness", "no-freshness-no-validator")
 _USUAL_STATUS: Final = 200
 _DENIALS: Final = (401, 403)
 _ERRORS_FROM: Final = 500
+_SHARING_ADVICE: Final = {
+    "unpublished": "If the page is public, add it to the sitemap, or let the origin set a TTL",
+    "personal-form": "If visitors may share the field, add its name to `key.ignored_fields`",
+    "consent-cookie": "If the page depends on the cookie, add that to `key.cookies`",
+    "copy-refused": "If the page is public, let the origin's firewall accept `192.88.99.0/24`",
+}
 _ADVICE: Final = {
     ("uri-miss", "partial", "slice", "head-miss", "client-headers"): "A first request is always a "
     "miss. If these repeat, remove unused query parameters in `[site.key]`, or raise "
@@ -28,8 +34,6 @@ _ADVICE: Final = {
     ("stale",): "Raise `ttl` or set `stale_while_revalidate` in a `[[site.ttl]]` rule",
     ("private", "no-store"): "If the response is the same for all users, change the origin's "
     "`Cache-Control` header",
-    ("unpublished",): "If the page is public, add it to the sitemap, or let the origin set a TTL.",
-    ("personal-form",): "If visitors may share the field, add its name to `key.ignored_fields`.",
     ("csp-nonce",): "If the page is the same for all users, allow its scripts by hashes instead of "
     "a nonce",
     ("set-cookie",): "Make the origin set this cookie only on the pages that need it",
@@ -57,14 +61,14 @@ def suggest_for_miss(path: str, reason: str, causes: Sequence[str], status: int)
 
 
 def suggest_for_uncacheable(path: str, reason: str, status: int) -> Suggestion | None:
-    """Suggest a TTL rule that would make an uncacheable URL cacheable.
+    """Suggest what would make an uncacheable URL cacheable, such as a TTL rule.
 
     `reason` and `status` describe the last response that was not stored. Returns None if
-    no rule would help.
+    nothing would help.
     """
     if reason in _NO_LIFETIME and status < _ERRORS_FROM and status not in _DENIALS:
         return _suggest_ttl(path, status)
-    return None
+    return Suggestion(_SHARING_ADVICE[reason], []) if reason in _SHARING_ADVICE else None
 
 
 def suggest_for_stored(path: str, stored: StoredResponse) -> Suggestion | None:
@@ -93,9 +97,11 @@ def suggest_for_stored(path: str, stored: StoredResponse) -> Suggestion | None:
 
 def _suggest_ttl(path: str, status: int) -> Suggestion:
     lines = [*_begin_rule(path, status), 'ttl = "5m"', 'mode = "override"']
-    return Suggestion(
-        "If the response is the same for all anonymous users and may be up to 5 minutes old", lines
+    condition = (
+        "If the origin cannot set a TTL, the URL performs no action, and its response is the same "
+        "for all anonymous users and may be up to 5 minutes old"
     )
+    return Suggestion(condition, lines)
 
 
 def _begin_rule(path: str, status: int) -> list[str]:

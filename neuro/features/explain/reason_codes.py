@@ -76,8 +76,7 @@ _UNCACHEABLE: Final = (
     Rule(
         "no-explicit-freshness",
         "RFC 9111 section 3",
-        "the response has no explicit TTL, is not `public`, and its status is not cacheable by "
-        "default",
+        "the response has no TTL above 0, and nothing else allows the node to keep it",
     ),
 )
 _CACHEABLE: Final = (
@@ -274,6 +273,13 @@ _RESPONSE: Final = (
         guide="guides/caching/published-pages.md",
     ),
     Rule(
+        "copy-refused",
+        _OWN_SOURCE,
+        "the origin has refused the request for a shared copy, which lacks the client's headers and, "
+        "under a recipe, its address",
+        guide="guides/caching/published-pages.md",
+    ),
+    Rule(
         "personal-form",
         _OWN_SOURCE,
         "a form field of the page differs at each request, so visitors must not share it",
@@ -289,8 +295,8 @@ _RESPONSE: Final = (
     Rule(
         "consent-cookie",
         _OWN_SOURCE,
-        "the request has a consent cookie, and the origin has not yet sent the cached page to a "
-        "visitor who has made the same choices",
+        "the request has a consent cookie, and the origin's page for these choices has not been "
+        "found equal to the cached one",
         guide="guides/caching/published-pages.md",
     ),
     Rule(

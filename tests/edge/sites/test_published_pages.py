@@ -203,7 +203,19 @@ async def test_concurrent_visitors_do_not_share_a_field_at_the_end_of_a_slow_pag
         publish_list(edge, b"/a")
         replies = await asyncio.gather(*(edge.get(b"/a", *BROWSER) for _ in range(8)))
     assert len({reply.body for reply in replies}) == 8
-    assert any(b"detail=personal-form" in reply.cache_status for reply in replies)
+    assert all(b"detail=personal-form" in reply.cache_status for reply in replies)
+
+
+async def test_page_for_one_network_is_reported_as_refused(origin):
+    @origin.on(b"/a")
+    async def respond(request):
+        is_inside = request.get(b"x-forwarded-for") == b"127.0.0.1"
+        await request.respond(b"", TEXT, status=b"200 OK" if is_inside else b"403 Forbidden")
+
+    async with run_site(origin) as edge:
+        publish_list(edge, b"/a")
+        replies = [await edge.get(b"/a", *BROWSER) for _ in range(2)]
+    assert all(b"200; detail=copy-refused" in reply.cache_status for reply in replies)
 
 
 @pytest.mark.parametrize(

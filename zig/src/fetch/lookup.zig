@@ -189,7 +189,9 @@ fn collapse(miss: *Miss, scratch: *Scratch, found: *const Found, stale: ?*Object
     try miss.cache.setCollapseKey(&miss.input, scratch);
     if (reducing.expectsOwnPage(miss)) miss.cache.may_collapse = false;
     // A page that was uncacheable a moment ago may have been published since.
-    if (miss.background.isCheck()) miss.cache.may_collapse = true;
+    if (miss.background.isCheck() or (miss.input.is_background and miss.input.is_published)) {
+        miss.cache.may_collapse = true;
+    }
     try slices.plan(&miss.slices, &miss.input, &miss.cache, scratch, stale, found.meta.vary_names);
     const shared_failure = if (miss.collapsing.result == .failed)
         miss.collapsing.result.failed

@@ -186,7 +186,7 @@ pub fn storeOrPass(miss: *Miss, scratch: *Scratch) Error!void {
 fn checkFields(miss: *Miss, scratch: *Scratch, response: *const Transformed) Error!bool {
     if (publishing.awaitsPage(miss)) return false;
     if (miss.fetch.?.phase == .failed) return true; // `store` handles an incomplete body.
-    const reason: Reason = switch (publishing.recordFields(miss)) {
+    reducing.recordRejection(miss, switch (publishing.recordFields(miss)) {
         .constant => return true,
         .unknown => {
             try reducing.resend(miss, scratch);
@@ -194,10 +194,10 @@ fn checkFields(miss: *Miss, scratch: *Scratch, response: *const Transformed) Err
         },
         .personal => .personal_form,
         .unreadable => .unreadable_page,
-    };
+    });
     deleteStale(&miss.input, &miss.cache);
-    reducing.recordRejection(miss, reason);
     if (miss.input.isAnonymous()) {
+        const reason = reducing.explainWithholding(miss);
         try passUncacheable(miss, miss.fetch.?, scratch, response, reason);
     } else {
         try reducing.repeat(miss, scratch);

@@ -19,6 +19,7 @@ const header_classes = @import("../http/proxying/header_classes.zig");
 const metadata = @import("../http/caching/metadata.zig");
 const name_words = @import("../http/proxying/name_words.zig");
 const origin_tls = @import("../tls/origin_tls.zig");
+const page_content = @import("../rules/origin/page_content.zig");
 const peers_sources = @import("../fetch/peers/sources.zig");
 const request_rules = @import("../rules/origin/request_rules.zig");
 const s3 = @import("../upstream/s3.zig");
@@ -28,6 +29,7 @@ const staleness_budget = @import("../fetch/learning/staleness_budget.zig");
 const tags = @import("../http/caching/tags.zig");
 const trace_context = @import("../http/trace_context.zig");
 const trial_handshake = @import("../tls/trial_handshake.zig");
+const Pattern = @import("../rules/wildcard.zig").Pattern;
 const validation = @import("../http/caching/validation.zig");
 const vary = @import("../http/caching/vary.zig");
 const published_urls = @import("../shared/publishing/published_urls.zig");
@@ -177,4 +179,9 @@ pub fn hash_targets(scratch: *Scratch, targets: []const []const u8) ![]const u8 
     const hashes = try scratch.alloc(u64, targets.len);
     for (targets, hashes) |target, *hash| hash.* = published_urls.hashTarget(target) orelse 0;
     return std.mem.sliceAsBytes(hashes);
+}
+
+/// Return a hash of a page's form fields, except those whose name is in `ignored`.
+pub fn hash_form_fields(page: []const u8, ignored: []const Pattern) u64 {
+    return page_content.hashFields(page, ignored) orelse 0;
 }

@@ -30,12 +30,16 @@ pub const Kind = enum(u2) {
 /// it is the number of the site's latest URLs that had the header in Vary.
 const Entry = packed struct(u32) { value: u2 = 0, tag: u30 = 0 };
 
+/// Why the response to a reduced request could not be shared. Each is the name of a `Reason`.
+pub const RejectionCause = enum(u2) { copy_refused, personal_form, unreadable_page };
+
 const Rejection = packed struct(u64) {
     tag: u20 = 0,
     /// A part of the hash of the last client whose reduced request was rejected.
     client: u11 = 0,
     is_for_all: bool = false,
-    until_s: u32 = 0,
+    cause: RejectionCause = .copy_refused,
+    until_s: u30 = 0,
 };
 
 /// The hash of a URL, and its site.
@@ -75,8 +79,15 @@ pub const SharedUrls = struct {
     /// Record that the origin has rejected a client's reduced request, and accepted its complete
     /// one, as a firewall may. The cause may be that client, so this affects the other clients only
     /// once it has happened to a second one.
-    pub fn recordRejection(self: *SharedUrls, url: u64, client: u64, now_ms: u64) void {
+    pub fn recordRejection(
+        self: *SharedUrls,
+        url: u64,
+        client: u64,
+        cause: RejectionCause,
+        now_ms: u64,
+    ) void {
         var rejection = Rejection{
+            .cause = cause,
             .tag = @truncate(tagOf(url)),
             .client = @truncate(client),
             .until_s = @truncate(now_ms / std.time.ms_per_s + rejection_s),
@@ -95,9 +106,9 @@ pub const SharedUrls = struct {
         return rejection.client == @as(u11, @truncate(client orelse return false));
     }
 
-    /// Whether the reduced request of some client has been rejected recently.
-    pub fn hasRejection(self: *const SharedUrls, url: u64, now_ms: u64) bool {
-        return self.findRejection(url, now_ms) != null;
+    /// If the reduced request of some client has been rejected recently, return why.
+    pub fn findRejectionCause(self: *const SharedUrls, url: u64, now_ms: u64) ?RejectionCause {
+        return (self.findRejection(url, now_ms) orelse return null).cause;
     }
 
     fn findRejection(self: *const SharedUrls, url: u64, now_ms: u64) ?Rejection {
@@ -156,11 +167,11 @@ test "shared URLs: a new URL varies like the latest ones of its site" {
 test "shared URLs: a rejection affects all clients after a second one, and expires" {
     const table = try createTable();
     defer testing.allocator.destroy(table);
-    for (0..2) |_| table.recordRejection(7, 1, 0);
+    for (0..2) |_| table.recordRejection(7, 1, .copy_refused, 0);
     try testing.expect(table.isRejected(7, 1, 0));
     try testing.expect(!table.isRejected(7, 2, 0));
     try testing.expect(!table.isRejected(8, 1, 0));
-    table.recordRejection(7, 2, 0);
+    table.recordRejection(7, 2, .copy_refused, 0);
     try testing.expect(table.isRejected(7, null, 0));
     try testing.expect(!table.isRejected(7, 2, rejection_s * std.time.ms_per_s));
 }

@@ -344,7 +344,7 @@ fn record(miss: *const Miss, candidate: Candidate) void {
     const key = keyOf(input);
     table.record(key.url, candidate.classify());
     if (miss.reduction.was_rejected and candidate.needsRule()) {
-        table.recordRejection(urlOf(input), clientOf(input), input.loop().now_ms);
+        table.recordRejection(urlOf(input), clientOf(input), .copy_refused, input.loop().now_ms);
     }
     if (candidate.entry == null) return;
     for (candidate.varyNames()) |name| table.recordVary(key, name, true);
@@ -417,23 +417,29 @@ pub fn withhold(miss: *Miss, action: Action) void {
     loop.shared.cache_locks.forgetUncacheable(miss.cache.key, loop.now_ms);
     miss.releaseLock(.retry_lookup);
     // All visitors may have consent cookies, so that no client's request would store the copy.
-    const has_failed = tableOf(&miss.input).hasRejection(urlOf(&miss.input), loop.now_ms);
+    const has_failed = findRejectionCause(&miss.input) != null;
     if (publishing.needsOwnPage(miss) and !has_failed) _ = background.start(miss, .fill);
 }
 
 /// Record that the response to a reduced request could not be shared because of its content. A
 /// client must then get the response to its own request.
-pub fn recordRejection(miss: *Miss, reason: Reason) void {
+pub fn recordRejection(miss: *Miss, cause: shared_urls.RejectionCause) void {
     const input = &miss.input;
-    tableOf(input).recordRejection(urlOf(input), clientOf(input), input.loop().now_ms);
+    tableOf(input).recordRejection(urlOf(input), clientOf(input), cause, input.loop().now_ms);
     miss.reduction.needs_complete_request = true;
-    miss.reduction.rejection = reason;
 }
 
-/// Return the reason to report for a response that `withhold` has kept from other clients.
+fn findRejectionCause(input: *const Input) ?shared_urls.RejectionCause {
+    return tableOf(input).findRejectionCause(urlOf(input), input.loop().now_ms);
+}
+
+/// Return the reason to report for a response that is not shared although a rule would allow it.
 pub fn explainWithholding(miss: *const Miss) Reason {
-    return miss.reduction.rejection orelse
-        if (publishing.needsOwnPage(miss)) .consent_cookie else .client_headers;
+    const cause = findRejectionCause(&miss.input) orelse
+        return if (publishing.needsOwnPage(miss)) .consent_cookie else .client_headers;
+    return switch (cause) {
+        inline else => |each| @field(Reason, @tagName(each)),
+    };
 }
 
 /// Whether the response to a request is expected to be for its client alone, although other

@@ -3,7 +3,6 @@
 //! of any one visitor. See fetch/drivers/reducing.zig.
 
 const Names = @import("../../http/caching/vary.zig").Names;
-const Reason = @import("../../http/caching/types.zig").Reason;
 
 /// The reason to expect that a site rule will make a response cacheable. With such a reason, the
 /// origin request is sent without the visitor's cookies and headers, so that all clients can share
@@ -35,8 +34,6 @@ pub const Reduction = struct {
     /// Whether the response is being stored although only a site rule, and not the origin's own
     /// caching headers, makes it cacheable.
     is_shared_by_rule: bool = false,
-    /// Why the content of the response to a reduced request could not be shared.
-    rejection: ?Reason = null,
     /// A hash of the form fields in the first of two renderings that are being compared.
     first_fields: ?u64 = null,
     /// What the latest origin request has revealed about the client. `sent` and `removed` name the

@@ -155,6 +155,7 @@ pub const Reason = enum {
     unkeyed_header,
     client_headers,
     unpublished,
+    copy_refused,
     personal_form,
     unreadable_page,
     consent_cookie,
