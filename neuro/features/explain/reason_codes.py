@@ -275,8 +275,8 @@ _RESPONSE: Final = (
     Rule(
         "copy-refused",
         _OWN_SOURCE,
-        "the origin has refused the request for a shared copy, which lacks the client's headers and, "
-        "under a recipe, its address",
+        "the origin has refused the request for a shared copy, which lacks the client's headers "
+        "and, under a recipe, its address",
         guide="guides/caching/published-pages.md",
     ),
     Rule(

@@ -115,7 +115,12 @@ async def test_engine_and_sitemap_reader_agree_on_robots_txt(origin):
 
 @pytest.mark.parametrize(
     ("target", "lines", "is_static"),
-    [(b"/a.gif", (), True), (b"/a.gif?v=1", (b'ETag: "1"',), True), (b"/a.gif?vote=1", (), False)],
+    [
+        (b"/a.gif", (), False),
+        (b"/a.gif", (b"Accept-Ranges: bytes",), True),
+        (b"/a.gif?v=1", (b'ETag: "1"',), True),
+        (b"/a.gif?vote=1", (b"Accept-Ranges: bytes",), False),
+    ],
 )
 async def test_static_file_needs_no_link(origin, target, lines, is_static):
     origin.gives(b"/a.gif", b"image", b"Content-Type: image/gif", *lines)
@@ -252,6 +257,50 @@ async def test_visitors_with_the_same_consent_get_hits_after_one_comparison(orig
         assert b"detail=consent-cookie" in await get(4, b"no")
         assert b"; hit" in await get(5, b"no")
     assert [bool(each.get(b"cookie")) for each in origin.requests] == [True, False, True]
+
+
+@pytest.mark.parametrize(
+    ("status", "line"),
+    [(b"301 Moved", b"Location: /wall"), (b"200 OK", b"Content-Security-Policy: frame-src 'none'")],
+)
+async def test_consent_that_changes_only_a_header_is_not_ignored(origin, status, line):
+    @origin.on(b"/a")
+    async def respond(request):
+        if request.get(b"cookie"):
+            await request.respond(b"", TEXT)
+        else:
+            await request.respond(b"", TEXT, line, status=status)
+
+    async with run_site(origin) as edge:
+        publish_list(edge, b"/a")
+        assert await is_shared(edge, b"/a")
+        replies = [await edge.get(b"/a", *BROWSER, b"Cookie: CookieConsent=yes") for _ in range(3)]
+        assert b"; hit" in (await edge.get(b"/a", *BROWSER)).cache_status
+    assert not any(reply.get(line.partition(b":")[0].lower()) for reply in replies)
+
+
+async def test_form_field_that_depends_on_the_address_is_not_shared(origin):
+    @origin.on(b"/a")
+    async def respond(request):
+        await request.respond(b"<input name=a value=%b>" % request.get(b"x-forwarded-for"), TEXT)
+
+    async with run_site(origin) as edge:
+        publish_list(edge, b"/a")
+        assert not await is_shared(edge, b"/a")
+
+
+@pytest.mark.parametrize(
+    "lines",
+    [
+        (b"Cache-Control: public; max-age=1",),
+        (b"CDN-Cache-Control: public", b"Cache-Control: max-age=1"),
+    ],
+)
+async def test_recipe_supplies_no_ttl_in_place_of_an_ignored_one(origin, lines):
+    origin.gives(b"/a", b"", TEXT, *lines)
+    async with run_site(origin) as edge:
+        publish_list(edge, b"/a")
+        assert not await is_shared(edge, b"/a")
 
 
 async def test_consent_cookie_that_the_site_ignores_is_not_compared(origin):

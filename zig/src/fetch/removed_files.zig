@@ -32,18 +32,23 @@ pub fn tryKeep(miss: *Miss, scratch: *Scratch) Error!bool {
     const input, const loop = .{ &miss.input, miss.loop() };
     const head = &miss.fetch.?.reading.head;
     if (!input.snapshot.settings.has_checks or miss.stage != .fetching) return false;
-    if (!showsRemoval(head.status, head.lines) or !isKeptFile(stale)) return false;
+    const is_expired = loop.wall_s >= stale.expires();
+    // S3 refuses the request for a missing object, and some sites redirect it. Such a file may be
+    // private instead, so it is kept only for as long as the origin had allowed.
+    const is_denied = head.status == 403 or (head.status / 100 == 3 and head.status != 304);
+    const is_removed = if (is_denied) !is_expired else showsRemoval(head.status, head.lines);
+    if (!is_removed or !isKeptFile(stale)) return false;
     // The response may be only for this client, who does not get the cached pages either.
     if (input.request.message.isPersonal() or input.request.unkeyed.len > 0) return false;
     if (loop.slab.needsRevalidation(stale)) return false; // It may have been purged.
 
     const meta = try cache_entry.readMetadata(scratch, stale);
-    const is_expired = loop.wall_s >= stale.expires();
     const has_origin_ttl = meta.is_explicit and !sharing.isSetByRule(meta.freshness_source);
     const use = loop.shared.checked_pages.recordRemoval(.{
         .copy = .of(stale),
         .identity = stale.hash +% stale.born(),
         .is_media = http_headers.startsWithAny(findMediaType(stale.headers()), &media_types),
+        .is_denied = is_denied,
         .ended_ttl_s = if (is_expired and has_origin_ttl) stale.expires() -| stale.born() else null,
     }, loop.now());
     if (use == .unused) return false;

@@ -44,13 +44,18 @@ pub fn includes(loop: *const LoopContext, request: *const Request, object: *cons
 
 /// Whether a request's consent cookies, if it has any, are known not to change a stored response.
 pub fn fitsConsent(loop: *const LoopContext, request: *const Request, object: *const Object) bool {
-    if (request.consent == 0 or !object.traits.kind.is_page or object.status() != 200) return true;
+    if (request.consent == 0 or !mayAskForConsent(object)) return true;
     if (!(metadata.readIsSharedByRule(object.meta()) catch false)) return true;
     const comparisons = &loop.shared.page_comparisons;
-    if (object.state() != .live) return false;
+    if (object.state() != .live or object.status() != 200) return false;
     const page_hash = comparisons.findPageHash(object) orelse return false;
     const url = purge.primaryOf(object.key());
     return comparisons.hasRendering(describe(loop, object.owner, url, request.consent, page_hash));
+}
+
+/// Whether a response is a page, or a redirect, which may lead to a consent wall.
+pub fn mayAskForConsent(object: *const Object) bool {
+    return object.status() / 100 == 3 or (object.status() == 200 and object.traits.kind.is_page);
 }
 
 /// Record the hash of the page that the origin has sent to a client with consent cookies. `url` is

@@ -34,6 +34,8 @@ const removal_grace_ms = 30_000;
 /// was lost.
 const removal_report_gap_ms = 60_000;
 /// The removed files that a node remembers. One that loses its slot is served for another period.
+/// Without a watcher, no cutoff ends the use of a removed file. This outlasts the recipes' TTLs.
+const removal_ms_max = 11 * std.time.ms_per_min;
 const removal_count = 4096;
 /// Files that displaced each other would outdate the pages again and again.
 const removal_ways = 16;
@@ -154,6 +156,8 @@ pub const RemovedFile = struct {
     /// A hash of its key and the time of its last successful fetch.
     identity: u64,
     is_media: bool,
+    /// Whether the origin has refused or redirected the request, which need not be a removal.
+    is_denied: bool,
     /// The TTL that the origin has stated, if it has ended.
     ended_ttl_s: ?u64,
 };
@@ -276,10 +280,12 @@ const Site = struct {
 
     /// Whether it is worth keeping a removed file for the site's cached pages.
     fn mayNeed(self: *const Site, file: RemovedFile, now: Now) bool {
-        // Without a watcher, nothing would end the use of the file.
-        if (!self.isWatched(now)) return false;
         // The origin's TTL is exceeded only for pages that outlive the file.
-        if (self.page_lifetime_s <= file.ended_ttl_s orelse 0) return false;
+        if (file.ended_ttl_s != null and self.page_lifetime_s <= file.ended_ttl_s.?) return false;
+        // The whole site may have become private.
+        if (file.is_denied and self.isBeforeCutoff(file.copy, self.site_wide_cutoff_ms, now)) {
+            return false;
+        }
         // An editor has probably deleted the image, in a change that all pages already show.
         return !(file.is_media and self.list.is_change_applied and
             self.isBeforeCutoff(file.copy, self.list.files_cutoff_ms, now));
@@ -423,6 +429,7 @@ pub const CheckedPages = struct {
             removal.used_until_ms = cutoff_ms + removal_grace_ms;
         }
         if (removal.used_until_ms) |until_ms| return if (now_ms < until_ms) .used else .unused;
+        if (now_ms >= removal.seen_ms + removal_ms_max) return .unused;
         if (now_ms < removal.report_due_ms) return .used;
         removal.report_due_ms = now_ms + removal_report_gap_ms;
         return .newly_used;
@@ -495,6 +502,22 @@ test "a removed file is used until shortly after the next cutoff for all pages" 
         try checked.set(7, update, 0);
         const now = Now{ .monotonic_ms = step.now_ms, .wall_ms = step.now_ms };
         try std.testing.expectEqual(step.use, checked.recordRemoval(file, now));
+    }
+}
+
+test "without a watcher, removed files are used for a limited time" {
+    var checked = CheckedPages{};
+    defer checked.deinit();
+    try checked.set(7, std.mem.zeroes(Update), 0);
+    const times_ms = [_]u64{ 5_000, 6_000, 5_000 + removal_ms_max };
+    for (times_ms, [_]FileUse{ .newly_used, .used, .unused }) |ms, use| {
+        // Both have the same first slot.
+        for ([_]u64{ 1, 1 + removal_count - removal_ways }) |identity| {
+            var file = std.mem.zeroInit(RemovedFile, .{ .identity = identity });
+            file.copy.site_id = 7;
+            const now = Now{ .monotonic_ms = ms, .wall_ms = ms };
+            try std.testing.expectEqual(use, checked.recordRemoval(file, now));
+        }
     }
 }
 

@@ -177,3 +177,15 @@ def test_unusable_sitemap_is_rejected(
 
 def test_path_and_query_are_encoded_as_by_a_browser() -> None:
     assert encode_url("http://a.test/o'{b}?q=o'{b}") == "http://a.test/o'%7Bb%7D?q=o%27{b}"
+
+
+def test_page_that_has_just_been_reported_as_unpublished_is_warmed(
+    tmp_path: Path, origin: RecordingOrigin
+) -> None:
+    origin.responses[b"/orphan"] = build_response(b"page", b"Content-Type: text/html")
+    (config := tmp_path / "site.toml").write_text(CONFIG % origin.url + 'recipe = "website"')
+    (token := tmp_path / "purge.token").write_text(TOKEN)
+    with served(tmp_path, f"--config={config}", f"--set=admin.purge_token_file={token}") as node:
+        assert "detail=unpublished" in view(node, "/orphan")
+        assert post_warm(node, "/orphan")["result"] == "fetched"
+        assert "; hit" in view(node, "/orphan")

@@ -7,7 +7,8 @@
 //! 1. **The URL is published.** It is the front page, is in the sitemap, or is linked from a cached
 //!    page in a way that a polite crawler would follow. The site then expects anyone to request it.
 //! 2. **The form fields are constant.** Before a page with new fields is stored, it is requested a
-//!    second time. A field that differs, such as a draft's ID, makes the page personal.
+//!    second time, under another pseudonym. A field that differs, such as a draft's ID, makes the
+//!    page personal.
 //! 3. **Consent cookies do not change the page.** A visitor who has any gets the origin's own
 //!    response, until that has equaled the shared copy; see proxy/audience_check.zig.
 
@@ -175,7 +176,7 @@ pub fn needsOwnPage(miss: *const Miss) bool {
     if (miss.input.snapshot.request.consent == 0 or miss.input.isAnonymous()) return false;
     if (miss.slices.transfer != null) return false;
     const stale = miss.cache.stale orelse return !content_type.hasFileName(miss.input.primaryKey());
-    return stale.traits.kind.is_page;
+    return audience_check.mayAskForConsent(stale);
 }
 
 /// Whether a client's consent cookies might change a cached page. The first call for a copy reads
@@ -187,7 +188,7 @@ pub fn mayDependOnConsent(input: *const Input, object: *Object) bool {
     if (comparisons.findPageHash(object) != null) return true;
     const page = Page.ofObject(input, object) orelse return true;
     defer page.deinit();
-    comparisons.setPageHash(object, page.hash(input));
+    comparisons.setPageHash(object, page.hash(input, object.headers()));
     return !audience_check.fitsConsent(loop, request, object);
 }
 
@@ -197,7 +198,8 @@ pub fn recordOwnPage(miss: *const Miss) void {
     const page = Page.ofResponse(miss) orelse return;
     defer page.deinit();
     const url, const consent = .{ input.primaryKey(), input.snapshot.request.consent };
-    audience_check.recordRendering(input.loop(), input.owner(), url, consent, page.hash(input));
+    const hash = page.hash(input, miss.fetch.?.reading.head.lines);
+    audience_check.recordRendering(input.loop(), input.owner(), url, consent, hash);
 }
 
 // ---------------------------------------------------------------- reading pages
@@ -252,8 +254,10 @@ const Page = struct {
         if (self.owned.len > 0) self.allocator.rawFree(self.owned, .@"1", 0);
     }
 
-    fn hash(self: Page, input: *const Input) u32 {
-        const ignored = input.snapshot.site.origin.ignored_fields;
-        return @truncate(page_content.hashPage(self.text, ignored));
+    /// The result covers the page's policy, which may allow embeds only after a consent.
+    fn hash(self: Page, input: *const Input, header_lines: []const u8) u32 {
+        const content = page_content.hashPage(self.text, input.snapshot.site.origin.ignored_fields);
+        const policy = Lines.find(header_lines, "content-security-policy");
+        return @truncate(std.hash.Wyhash.hash(content, if (policy) |line| line.value else ""));
     }
 };

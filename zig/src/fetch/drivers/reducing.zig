@@ -85,10 +85,13 @@ pub fn chooseHeaders(miss: *Miss, scratch: *Scratch, planned: Headers) Error!Hea
         return complete.replace(scratch, .{ .name = "Cookie", .value = cookies });
     }
 
+    // A form field may depend on the address, so the second rendering of a page has another one.
+    const is_second = miss.reduction.first_fields != null;
     const hides_address = anonymity.needsPseudonym(input.snapshot.decision) and
-        !input.hasNodeAddress();
+        (is_second or !input.hasNodeAddress());
+    const client = clientOf(input) +% @intFromBool(is_second);
     const pseudonym = if (hides_address)
-        try input.keep(try anonymity.choosePseudonym(scratch, clientOf(input)))
+        try input.keep(try anonymity.choosePseudonym(scratch, client))
     else
         null;
     if (hides_address) input.request.has_anonymous_address = true;
@@ -379,7 +382,7 @@ fn mustRepeat(miss: *const Miss, candidate: Candidate) bool {
 /// whose URL has shown a "not ready" page before, and would be lost.
 fn mustDeliver(miss: *const Miss) bool {
     const head = &miss.fetch.?.reading.head;
-    if (head.status == 429 and miss.reduction.request.pseudonym != null) return false;
+    if (head.status / 100 == 4 and miss.reduction.request.pseudonym != null) return false;
     if (Lines.find(head.lines, "retry-after") != null) return true;
     const media_type = Lines.find(head.lines, "content-type") orelse return false;
     return head.status < 300 and !content_type.mayBePage(media_type.value);

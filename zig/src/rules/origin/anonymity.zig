@@ -135,9 +135,8 @@ pub fn findBasis(
     if (rule != null and rule.?.is_published_only) {
         const stated_s = freshness.explicitLifetimeS(response, &origin, now_s) orelse 0;
         basis.is_published_only = basis.is_replaced or stated_s == 0;
-        // A program may have the name of a file, as in `/count.gif?id=3`.
         const is_static = content_type.isFile(request.uri, response) and
-            (has_validator or std.mem.indexOfScalar(u8, request.uri, '?') == null);
+            (has_validator or !mayBeGenerated(request.uri, response));
         basis.needs_publication = basis.is_published_only and !is_static;
     }
     if (ttl.forbidsSharing(&origin) or response.hasMember("vary", "cookie")) return basis;
@@ -151,6 +150,16 @@ pub fn findBasis(
         if (times.modified_s != null) basis.unmodified_s = times.unmodifiedS();
     }
     return basis;
+}
+
+/// Whether a file without a validator may be the output of a program, such as `/captcha.png`,
+/// `/settings.js` or `/export.zip?id=3`.
+fn mayBeGenerated(url: []const u8, response: Headers) bool {
+    if (std.mem.indexOfScalar(u8, url, '?') != null) return true;
+    const media_type = response.first("content-type") orelse "";
+    const is_image = std.ascii.startsWithIgnoreCase(media_type, "image/");
+    const is_script = std.ascii.findIgnoreCase(media_type, "javascript") != null;
+    return (is_image or is_script) and !content_type.acceptsRanges(response);
 }
 
 fn hasExtendingEdit(decision: *const Decision) bool {

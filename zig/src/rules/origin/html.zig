@@ -69,6 +69,8 @@ pub const Tokenizer = struct {
             .attributes = start[name_end..end],
         };
         self.rest = start[@min(end + ">".len, start.len)..];
+        // In SVG, `<title/>` and `<style/>` have no end tag.
+        if (std.mem.endsWith(u8, token.source, "/") and !token.is("script")) return token;
         for (text_elements) |name| {
             if (!token.is(name)) continue;
             token.text = self.rest[0..findEndTag(self.rest, name)];

@@ -17,21 +17,22 @@ pub const links_max = 8192;
 
 // -- Form fields.
 
-const Field = struct { name: []const u8, value: []const u8 };
+const form_elements = [_][]const u8{ "button", "form", "input", "option", "select", "textarea" };
+/// The attributes whose values the origin gets back. Others, such as `id`, may be random.
+const sent_attributes = [_][]const u8{
+    "action", "content", "formaction", "hx-post", "name", "value",
+};
 
-/// Return what an element contributes to a form. Scripts take their token from a `meta` element.
-fn findField(token: html.Token) ?Field {
-    const value = if (token.is("input") or token.is("button") or token.is("option"))
-        token.find("value")
-    else if (token.is("form"))
-        token.find("action")
-    else if (token.is("textarea"))
-        token.text
-    else if (token.is("meta") and namesSecret(token.find("name") orelse ""))
-        token.find("content")
-    else
-        return null;
-    return .{ .name = token.find("name") orelse "", .value = value orelse "" };
+/// Whether an element contributes to a form. Scripts take their token from a `meta` element.
+fn isField(token: html.Token) bool {
+    for (form_elements) |name| {
+        if (token.is(name)) return true;
+    }
+    return token.is("meta") and namesSecret(token.find("name") orelse "");
+}
+
+fn isIgnored(field: html.Token, ignored: []const wildcard.Pattern) bool {
+    return wildcard.matchesAny(ignored, .exact, field.find("name") orelse "");
 }
 
 fn namesSecret(name: []const u8) bool {
@@ -47,10 +48,11 @@ pub fn hashFields(page: []const u8, ignored: []const wildcard.Pattern) ?u64 {
     var hash: ?u64 = null;
     var tokens = html.Tokenizer{ .rest = page };
     while (tokens.next()) |token| {
-        const field = findField(token) orelse continue;
-        if (field.name.len + field.value.len == 0) continue;
-        if (wildcard.matchesAny(ignored, .exact, field.name)) continue;
-        hash = Wyhash.hash(Wyhash.hash(hash orelse 0, field.name), field.value);
+        if (!isField(token) or isIgnored(token, ignored)) continue;
+        if (token.text.len > 0) hash = Wyhash.hash(hash orelse 0, token.text);
+        for (sent_attributes) |name| {
+            hash = Wyhash.hash(hash orelse 0, token.find(name) orelse continue);
+        }
     }
     return hash;
 }
@@ -62,10 +64,7 @@ pub fn hashPage(page: []const u8, ignored: []const wildcard.Pattern) u64 {
     var rest = page;
     var tokens = html.Tokenizer{ .rest = page };
     while (tokens.next()) |token| {
-        if (!token.isComment()) {
-            const field = findField(token) orelse continue;
-            if (!wildcard.matchesAny(ignored, .exact, field.name)) continue;
-        }
+        if (!token.isComment() and !(isField(token) and isIgnored(token, ignored))) continue;
         const start = token.source.ptr - rest.ptr;
         hash.update(rest[0..start]);
         rest = rest[start + token.source.len ..];
@@ -160,6 +159,11 @@ pub const Links = struct {
     }
 };
 
+/// With these, Rails and Turbo mark the links that are actions.
+const action_attributes = [_][]const u8{
+    "data-confirm", "data-method", "data-remote", "data-turbo-confirm", "data-turbo-method",
+};
+
 /// Return the URL that a crawler would request for an element.
 fn findFollowed(token: html.Token) ?[]const u8 {
     if (token.is("script")) return token.find("src");
@@ -171,8 +175,9 @@ fn findFollowed(token: html.Token) ?[]const u8 {
     if (!token.is("a") and !token.is("area")) return null;
     const relation = token.find("rel") orelse "";
     if (html.hasWord(relation, &.{ "nofollow", "sponsored", "ugc" })) return null;
-    // Rails and Turbo mark the links that are actions.
-    if (token.find("data-method") != null or token.find("data-turbo-method") != null) return null;
+    for (action_attributes) |name| {
+        if (token.find(name) != null) return null;
+    }
     return token.find("href");
 }
 
@@ -217,6 +222,9 @@ test "page content: a form field changes the hashes unless it is ignored, and a 
         "<input name=trap{d}>",
         "<form action=/drafts/{d}>",
         "<textarea>{d}</textarea>",
+        "<button formaction=/drafts/{d}>",
+        "<select name=trap{d}>",
+        "<svg><title/></svg><input name=draft value={d}>",
         "<meta name=csrf-token content={d}>",
     }) |format| {
         const one, const other = .{

@@ -147,7 +147,7 @@ pub const Rule = struct {
         if (origin.isUnqualified(.no_cache) and !overrides_no_cache) return null;
         const explicit_s = freshness.explicitLifetimeS(response, &origin, now_s);
         if (self.mode == .default or self.mode == .heuristic) {
-            if (explicit_s != null or response.hasMember("pragma", "no-cache")) return null;
+            if (explicit_s != null or hasIgnoredLimit(response)) return null;
         }
         if (self.mode == .heuristic and hasSettledDate(response, now_s)) return null;
         if (self.mode == .cap and (explicit_s orelse 0) <= self.ttl_s) return null;
@@ -183,6 +183,14 @@ fn isRecentlyModifiedFile(response: Headers, now_s: i64) bool {
 fn hasSettledDate(response: Headers, now_s: i64) bool {
     if (response.singleDate("last-modified", now_s) == null) return false;
     return !isRecentlyModifiedFile(response, now_s);
+}
+
+/// Whether a response limits its lifetime in a way that a CDN would ignore: with Pragma, in a
+/// malformed Cache-Control, or in one that a targeted header without a lifetime replaces.
+fn hasIgnoredLimit(response: Headers) bool {
+    const directives = response.first("cache-control") orelse "";
+    return response.hasMember("pragma", "no-cache") or
+        std.ascii.findIgnoreCase(directives, "max-age") != null;
 }
 
 /// Whether a response says `max-age=0` in the terms of HTTP/1.0. With Pragma, it says `no-cache`.
