@@ -370,6 +370,14 @@ async def test_removed_file_is_served_and_reported_once(
         assert len(reports) == 1
 
 
+@pytest.mark.parametrize("removal", [(b"403 Forbidden", ()), (b"302 Found", (b"Location: /",))])
+async def test_refused_file_is_served_within_its_ttl(origin: ScriptedOrigin, removal: Any) -> None:
+    async with run_site(origin) as edge:
+        await remove_file(edge, origin, *FILE[:2], removal=removal)
+        await change_site(edge, list_pages(b"/a"))
+        assert b"detail=file-removed" in (await edge.get(b"/file")).cache_status
+
+
 async def test_purge_removes_a_file_that_pages_may_need(origin: ScriptedOrigin) -> None:
     async with run_site(origin) as edge:
         await remove_file(edge, origin, *FILE[:2])
