@@ -371,7 +371,7 @@ async def test_removed_file_is_served_and_reported_once(
 
 
 @pytest.mark.parametrize("removal", [(b"403 Forbidden", ()), (b"302 Found", (b"Location: /",))])
-async def test_refused_file_is_served_within_its_ttl(origin: ScriptedOrigin, removal: Any) -> None:
+async def test_refused_file_is_served_within_its_ttl(origin: ScriptedOrigin, removal) -> None:
     async with run_site(origin) as edge:
         await remove_file(edge, origin, *FILE[:2], removal=removal)
         await change_site(edge, list_pages(b"/a"))
