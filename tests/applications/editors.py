@@ -141,7 +141,10 @@ WORDPRESS = Application(
     "wordpress",
     install_wordpress,
     change_wordpress,
-    ["/feed/", "/page/2/", "/scheduled/", "/by-form/"],
+    [
+        *("/feed/", "/page/2/", "/tag/tag0/feed/", "/category/uncategorized/page/2/"),
+        *("/scheduled/", "/by-form/"),
+    ],
     r'name="ak_js" value="\d+"',
 )
 
@@ -277,7 +280,7 @@ GHOST = Application(
     "ghost",
     install_ghost,
     change_ghost,
-    ["/rss/", "/page/2/", "/scheduled/", "/by-api/"],
+    ["/rss/", "/page/2/", "/author/alice/page/2/", "/scheduled/", "/by-api/"],
     "<lastBuildDate>.*?<",
 )
 
@@ -287,11 +290,13 @@ GHOST = Application(
 def install_mediawiki(site: Deployment) -> None:
     mediawiki_site.install_stock(site, "$wgUseCdn = true;")
     texts = {n: f"Words of story {n}. " * 99 + f"[[Story {(n + 1) % 99}]]" for n in range(99)}
+    texts[40] += "[[Category:Stories]]"
     files = [str(site.write(f"texts/Story {n}", text)) for n, text in texts.items()]
     maintain(site, "importTextFiles.php", *files)
     maintain(site, "runJobs.php")
     maintain(site, "generateSitemap.php", f"--fspath={site.www}", "--urlpath=/", "--identifier=a")
     site.write("www/robots.txt", f"Sitemap: {site.url}/sitemap-index-a.xml")
+    _edit_by_script(site, "Category:Stories", "Newer than the sitemap")
 
 
 def _edit_by_script(site: Deployment, title: str, text: str) -> None:
@@ -337,7 +342,7 @@ MEDIAWIKI = Application(
     "mediawiki",
     install_mediawiki,
     change_mediawiki,
-    [],
+    ["/wiki/Category:Stories"],
     r'(?s)<!--.*?-->|"wgRequestId":\s*"[^"]*"|"wg(PageParseReport|BackendResponseTime)".*?</script>',
 )
 

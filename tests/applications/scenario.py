@@ -16,6 +16,7 @@ from math import inf
 from typing import TYPE_CHECKING
 
 from neuro.features.freshness.rules.sweeps import UNCHANGED_MAX
+from tests.applications.harness import is_hit
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterable
@@ -66,7 +67,7 @@ class Scenario:
         wait_count = self.count_waits(lambda: self._view(self.listed))
         print(f"warm after {took_s:.0f} s; {wait_count} first views waited")
         self.expect(wait_count == 0, f"first views waited: {self.site.read_checks()}")
-        self._view(self.application.unlisted)
+        self._cache_unlisted()
         return took_s
 
     def follow(self, change: Change, *, may_view_early: bool = True) -> None:
@@ -132,6 +133,14 @@ class Scenario:
         if not is_met:
             print(f"PROBLEM: {problem}")
             self.problems.append(problem)
+
+    def _cache_unlisted(self) -> None:
+        """Expect that a page which is only linked is stored at its second view."""
+        self._view(self.application.unlisted * 2)
+        existing = [path for path in self.application.unlisted if self._pages[path][:3] == "200"]
+        for path, response in self._view(existing):
+            status = response.headers["cache-status"]
+            self.expect(is_hit(response) or "peer" in status, f"{path} is not cached: {status}")
 
     def _follow_opened(self, change: Change, editor: httpx.Client) -> None:
         saved_s = time.time()
