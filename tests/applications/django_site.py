@@ -22,7 +22,8 @@ PAGE = (
 )
 FORM = """<form method=post action=/upload/ enctype=multipart/form-data>{% csrf_token %}
 <input type=file name=file><button id=upload>Upload</button></form>"""
-TEMPLATES = {"flatpages/default.html": PAGE, "form.html": FORM}
+HOME = '<a href="/news/">News</a> <a href="/form/">Form</a> <a href="/admin/">Admin</a>'
+TEMPLATES = {"flatpages/default.html": PAGE, "form.html": FORM, "home.html": HOME}
 APPS = "admin auth contenttypes flatpages messages sessions sites staticfiles"
 MIDDLEWARE = (
     "contrib.sessions.middleware.SessionMiddleware middleware.locale.LocaleMiddleware "
@@ -80,6 +81,7 @@ if __name__ == "__main__":
     from django.views.decorators.cache import cache_control
 
     urlpatterns = [
+        path("", render, {"template_name": "home.html"}),
         path("admin/", admin.site.urls),
         path("form/", render, {"template_name": "form.html"}),
         path("upload/", save_upload),

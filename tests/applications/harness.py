@@ -26,6 +26,7 @@ import pytest
 
 from tests.support.node_process import (
     DEADLINE_S,
+    SLOW_POLL_S,
     ServedNode,
     clean_environment,
     read_nginx_log,
@@ -232,6 +233,19 @@ class Site(Installation):
                 response = self.fetch(path, **headers)
         assert (response.status_code, is_hit(response)) == (200, True), response.headers
         return response
+
+    def wait_for_link(self, path: str) -> None:
+        """View the front page and a page that it links to, until the node has cached the latter.
+
+        The node follows links only after it has read robots.txt, which it retries some seconds
+        after the application has started.
+        """
+
+        def is_cached() -> bool:
+            self.fetch("/")
+            return is_hit(self.fetch(path))
+
+        wait_until(is_cached, f"{path} is published", poll_s=SLOW_POLL_S)
 
     def cached(self, path: str, **headers: str) -> set[str]:
         """Return the bodies that clients get, and check that repeated requests are hits."""

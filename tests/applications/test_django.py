@@ -38,6 +38,7 @@ async def test_editors_get_private_pages_and_anonymous_clients_share_the_cache(
     site.write("pasted_settings.py", settings)
     site.write("pasted_purge.py", purge)
     site.start(sys.executable, HERE / "django_site.py", str(site.port), PASSWORD)
+    site.wait_for_link("/news/")
     alice, bob = await log_in(site, browser, "alice"), await log_in(site, browser, "bob")
     assert site.query("site.db", SESSIONS) == [2]
     for path in ("/news/", "/stated/"):

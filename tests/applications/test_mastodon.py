@@ -77,7 +77,8 @@ def test_response_for_a_token_or_signature_is_not_shared(instance: Instance) -> 
 
 
 def test_uploaded_file_is_shared_and_cannot_run(instance: Instance) -> None:
-    instance.web.responses[b"/system/a.png"] = build_response(b"image", PNG)
+    modified = b"Last-Modified: Sun, 13 Sep 2020 12:26:40 GMT"
+    instance.web.responses[b"/system/a.png"] = build_response(b"image", PNG, modified)
     instance.send("/system/a.png")
     headers = instance.send("/system/a.png", Cookie="_mastodon_session=1")[1]
     assert instance.web.count(b"/system/a.png") == 1

@@ -26,6 +26,7 @@ foreach (['name', 'text', 'delete', 'leave'] as $field)
     echo "<form method=post><input name=$field></form>";
 echo '<form method=post enctype=multipart/form-data>';
 echo '<input type=file name=file><button id=upload>Upload</button></form>';
+echo '<a href="/?page=1">Next</a><a href="/avatar.php">Avatar</a><a href="/cart.php">Cart</a>';
 echo '<!--', str_repeat('long ', 300), '-->';
 """
 # Like scripts that serve images, this omits PHP's default `no-store`.
@@ -55,6 +56,7 @@ async def test_sessions_are_isolated_and_anonymous_clients_share_the_cache(
     site.write("www/cart.php", "<?php session_start(); echo 'a cart';")
     site.write("www/assets/site.css", "p { margin: 0 }\n" * 100)
     site.start_apache()
+    site.wait_for_link("/?page=1")
     people = {name: await site.open(browser, "/") for name in ("alice", "bob")}
     for name, page in people.items():
         await send(page, "name", name)

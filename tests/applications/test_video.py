@@ -6,7 +6,7 @@ import os
 
 import pytest
 
-from tests.applications.harness import DEBIAN, Site
+from tests.applications.harness import DEBIAN, Site, is_hit
 from tests.support.node_process import wait_until
 
 pytestmark = pytest.mark.slow
@@ -63,9 +63,14 @@ def test_video_is_fetched_once_and_only_as_far_as_it_is_played(site: Site) -> No
     for response in site.visit(f"/{VIDEO}/a.mp4", range="bytes=1000000-2999999"):
         assert response.content == video[1_000_000:3_000_000]
     for viewer in ("who=alice", "who=bob"):
-        segment = site.fetch(f"/{VIDEO}/fmp41.m4s", cookie=viewer)
-        assert segment.content == (site.www / VIDEO / "fmp41.m4s").read_bytes()
+        segment = site.fetch(f"/{VIDEO}/ts1.ts", cookie=viewer)
+        assert segment.content == (site.www / VIDEO / "ts1.ts").read_bytes()
     assert not [row for row in site.sent() if not row[2].endswith(".m3u8")]
+
+    # nginx has no media type for this segment, so the origin decides what a session gets.
+    segment = site.fetch(f"/{VIDEO}/fmp41.m4s", cookie="who=alice")
+    assert segment.content == (site.www / VIDEO / "fmp41.m4s").read_bytes()
+    assert not is_hit(segment)
 
     encode(site, 2)
     site.purge_by_hand()
