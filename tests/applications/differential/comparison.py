@@ -68,31 +68,13 @@ def _list_aspects(exchange: Exchange) -> Iterator[Difference]:
     expected = direct.received[0]
     yield Difference("request count", "", 1, len(proxied.received))
     for received in proxied.received:
-        if _is_for_the_cache(exchange, received):
+        if received.headers.get("x-forwarded-for") == ANONYMOUS_ADDRESS:
             yield Difference("background request", "", None, received.method)
             continue
         yield Difference("method", "", expected.method, received.method)
         yield Difference("target", "", expected.target, received.target)
         yield Difference("request body", "", expected.body_crc, received.body_crc)
         yield from _pair_headers("request header", expected.headers, received.headers)
-
-
-def _is_for_the_cache(exchange: Exchange, received: Received) -> bool:
-    """Whether a request is a background request, or one for more slices of a cached file."""
-    headers = received.headers
-    if headers.get("x-forwarded-for") == ANONYMOUS_ADDRESS:
-        return True
-    cache_status = exchange.proxied.response.headers.get("cache-status", "")
-    is_first_or_retry = received == exchange.proxied.received[0]
-    is_continued = not is_first_or_retry or "fwd=" not in cache_status or "slice" in cache_status
-    if "peer" in cache_status:
-        # The status does not show that the peer had a part of the file, but its own headers do.
-        client_condition = exchange.proxied.request.headers.get("if-range")
-        has_own_condition = headers.get("if-range") != client_condition
-        has_own_referer = headers.get("referer", "").endswith(f"//{exchange.site.host}/")
-        is_continued = is_continued or has_own_condition or has_own_referer
-    has_client_header = "authorization" in headers or "search.test" in headers.get("referer", "")
-    return is_continued and {"range", "if-range"} <= headers.keys() and not has_client_header
 
 
 def _list_response_aspects(exchange: Exchange) -> Iterator[Difference]:

@@ -26,7 +26,6 @@ _FEATURE_HEADERS = {
     "key_headers": "x-device-class",
     "purge_tags": "x-tags",
     "images": "accept|neurocache-image",
-    "hints": "speculation-rules",
 }
 """A pattern for the headers that a feature exists to change."""
 _FEATURE_VARY = {
@@ -222,17 +221,11 @@ def site_settings(difference: Difference, exchange: Exchange) -> bool:
             is_image = "images" in site.names and ".png" in request.target
             return is_image and "text/html" in request.headers["accept"]
         case ("response header", "set-cookie", str(direct), None):
-            is_shared = re.search(
-                "hit|stored|collapsed|peer|fwd=stale", _get_cache_status(exchange)
-            )
-            is_stripped = "strip_cookies" in site.names or direct.startswith("_fbp=")
-            return is_stripped and bool(is_shared)
-        case ("response header", "speculation-rules", None, _) if (
-            "predictive_delivery" in site.table
-        ):
-            return True
-        case ("response header", "clear-site-data", None, '"prefetchCache"'):
-            return "predictive_delivery" in site.table and _may_change_state(exchange)
+            status = _get_cache_status(exchange)
+            if not re.search("hit|stored|collapsed|peer|fwd=stale", status):
+                return False
+            is_own = bool(exchange.proxied.received) and "stored" in status and "peer" not in status
+            return "strip_cookies" in site.names or (direct.startswith("_fbp=") and not is_own)
         case ("vary", "cookie", False, True):
             return bool(site.get("key", "cookies"))
         case ("vary", name, False, True):
@@ -264,17 +257,6 @@ def _may_be_reduced(exchange: Exchange) -> bool:
     is_second = len(proxied.received) > 1 or proxied.response.status >= 500
     return (
         proxied.request.is_read and exchange.site.may_share_by_rule and bool(is_shared or is_second)
-    )
-
-
-def _may_change_state(exchange: Exchange) -> bool:
-    """Whether the guide to predictive delivery lists the exchange as a change of state."""
-    request = exchange.proxied.request
-    return "sec-fetch-dest" in request.headers and (
-        "set-cookie" in exchange.proxied.response.headers
-        or not request.is_read
-        or "authorization" in request.headers
-        or bool(re.search("session=|theme=", request.headers.get("cookie", "")))
     )
 
 
