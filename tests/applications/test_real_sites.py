@@ -11,6 +11,7 @@ from neuro.features.advice.fixes import make_fix
 from tests.applications import editors, other_sites
 from tests.applications.deployment import Deployment, open_deployment
 from tests.applications.harness import LONG_S, PASSWORD, is_hit
+from tests.applications.scenario import CURRENT_S
 from tests.support.node_process import SLOW_POLL_S, wait_until
 
 if TYPE_CHECKING:
@@ -67,6 +68,29 @@ def test_trac_is_not_cached_because_each_page_starts_a_session() -> None:
         site.start_nodes("website")
         views = [site.view(path) for path in other_sites.TRAC_PAGES * 2]
         assert len({view.cookies["trac_session"] for view in views}) == len(views)
+
+
+@pytest.mark.real_deadlines
+def test_wordpress_without_a_sitemap_caches_linked_pages_and_shows_their_changes() -> None:
+    paths = ["/", "/story-84/", "/tag/tag4/", "/category/uncategorized/", "/feed/"]
+    with open_deployment() as site:
+        editors.install_wordpress(site)
+        plugin = "<?php add_filter('wp_sitemaps_enabled', '__return_false');"
+        site.write("www/wp-content/mu-plugins/no-sitemap.php", plugin)
+        site.start_nodes("wordpress")
+        wait_for(lambda: all(is_hit(site.view(path)) for path in paths), "the pages are cached")
+        assert 'id="commentform"' in site.view("/story-84/").text
+        searches = [site.view("/?s=story") for _ in range(3)]
+        assert all("detail=unpublished" in each.headers["cache-status"] for each in searches)
+
+        def is_current() -> bool:
+            views = [site.view(path) for path in paths]
+            return all("Renamed" in each.text and is_hit(each) for each in views)
+
+        editor = editors.log_in_to_wordpress(site.open_client())
+        post = f"{editors.WORDPRESS_API}/posts/184"
+        editor.post(post, json={"title": "Renamed"}).raise_for_status()
+        wait_until(is_current, "the edit appears", poll_s=SLOW_POLL_S, deadline_s=CURRENT_S)
 
 
 def test_wordpress_in_a_subdirectory() -> None:

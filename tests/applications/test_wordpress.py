@@ -55,6 +55,7 @@ async def test_editors_get_private_pages_and_anonymous_clients_share_the_cache(
     site: Site, browser: Browser
 ) -> None:
     database = install(site)
+    site.wait_for_link(POST)
     people = {name: await log_in(site, browser, name) for name in ("alice", "bob")}
     for name, page in people.items():
         assert f"Howdy, {name}" in await read(page, POST)
