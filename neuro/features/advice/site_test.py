@@ -278,11 +278,11 @@ def _evaluate(own: Trial, suggested: str, visits: Visits, listing: Listing) -> S
         trial = own
     cached = [page for page in pages if _is_cached(trial, page)]
     findings += _warn_about_cached(cached, has_recipe=bool(trial.config.recipe))
-    if cached and listing.problem is ListingProblem.NO_SITEMAP and trial.config.has_checks:
+    cacheable = cached + _list_without_ttl(trial, pages)
+    if cacheable and listing.problem is ListingProblem.NO_SITEMAP and trial.config.has_checks:
         findings.append(_make_finding("no-sitemap", [], _NO_SITEMAP, _ADD_SITEMAP))
     if listing.problem is ListingProblem.FAILED:
         findings.append(_make_finding("no-listing", [], _NO_LISTING, _REPEAT_TEST))
-    cacheable = cached + _list_without_ttl(trial, pages)
     return {
         "error": "",
         "is_unreachable": False,
