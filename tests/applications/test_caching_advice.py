@@ -149,7 +149,9 @@ async def test_dokuwiki_assets_become_hits_with_one_browser(browser: Browser) ->
         await load_wiki(site, browser, reloads=True)
         wait_for_samples(site, WIKI_PAGES[0])
         follow(site.node, "default", wait_for_advice(site.node, "like static files")["fix"])
-        await load_wiki(site, browser)
+        # A copy from the same second as the revision may be older, so it is fetched once more.
+        for _ in range(2):
+            await load_wiki(site, browser)
         assets = await load_wiki(site, browser)
         misses = list_misses(assets)
         # The task runner is a beacon, and the application checks the permissions of each media file.
@@ -177,13 +179,19 @@ def test_wagtail_pages_become_hits_with_a_theme_cookie() -> None:
 
     with open_site("django") as site:
         start_django(site, "wagtail")
+        # The sitemap names another host, so only links publish the pages.
+        template = site.folder / "wagtailcore/page.html"
+        links = "".join(f'<a href="{path}">Page</a>' for path in (*WAGTAIL_PAGES, "/new/"))
+        template.write_text(template.read_text() + links)
+        site.wait_for_link("/new/")
         assert browse(site, WAGTAIL_PAGES * 7, theme="dark") == 0
         wait_for_advice(site.node, "Open `/a/`, `/b/`, `/c/` in a private window")
         browse(site, WAGTAIL_PAGES * 2)  # The second view of a page stores it.
         browse(site, WAGTAIL_PAGES, theme="dark")
         fix = wait_for_advice(site.node, "The cookie `theme` did not change 24 of 24")["fix"]
         follow(site.node, "default", fix)
-        assert browse(site, [*WAGTAIL_PAGES, "/new/"] * 10, theme="dark") > 0.9
+        # The new rule makes all copies outdated, so each page is stored again.
+        assert browse(site, [*WAGTAIL_PAGES, "/new/"] * 40, theme="dark") > 0.9
         private = ["/a/", "/documents/1/secret.png"]
         # Django deletes an invalid session cookie, which shows that the origin uses it.
         assert not attack(site, WAGTAIL_PAGES + private, ["sessionid", "shop"])
