@@ -151,7 +151,9 @@ class Catalog(RecordingOrigin):
             content = add("order", "<p>Thank you</p>")
         else:
             heading = "Welcome"
-            content = "<p>We sell fruit.</p>"
+            # Only links make a search and the result of a form cacheable.
+            content = """<p>We sell fruit.</p>
+                <a href="/items/?q=pea">Offers</a> <a href="/thanks/">Receipt</a>"""
         links = f"""<a href="/items/" {library.navigation}>Catalog</a>
             <a href="/about/" {library.navigation}>Company</a>"""
         body = add("body", f"<nav>{links}</nav><h1>{heading}</h1>{content}", "body")
