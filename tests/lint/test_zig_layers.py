@@ -42,7 +42,17 @@ LAYERS = (
     ({"upstream"},),
     ({"proxy", "proxy/prediction"}, {"tls"}),
     ({"compression"}, {"access_log"}),
-    ({"shared", "shared/limits", "rules", "rules/access", "rules/conditions", "rules/origin"},),
+    (
+        {
+            "shared",
+            "shared/limits",
+            "shared/publishing",
+            "rules",
+            "rules/access",
+            "rules/conditions",
+            "rules/origin",
+        },
+    ),
     ({"shared/load"},),
     ({"net"},),
     ({"http", "http/caching", "http/proxying"}, {"slab", "slab/maintenance", "slab/purge"}),

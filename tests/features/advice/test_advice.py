@@ -26,7 +26,8 @@ PAGES = ("/a", "/b", "/long")
 FILES = ("/img/a.png", "/img/b.png", "/img/c.png", "/css.php?v=1")
 LONG = random.Random(1).randbytes(150_000)
 LINKS = "".join(f'<a href="{path}">' for path in (*PAGES, "/form")).encode()
-RECIPE = 'recipe = "django"\n'
+# With checks, each site's links would count only once it has had its turn to read robots.txt.
+RECIPE = 'recipe = "django"\nchecks.origin_percent = 0\n'
 VETOES = {
     "sessionid={n}": "may be that of a session",
     "DW0123456789abcdef=1": "may be that of a session",
@@ -119,8 +120,8 @@ def visit(
 
 def cache(node: ServedNode, site: str, paths: Sequence[str], **more: str) -> None:
     """Request the front page, which publishes the others, and then the paths until they are hits."""
-    for some in (["/"], paths):
-        wait_until(lambda some=some: visit(node, site, some, count=1, **more) == 1, "hits")
+    wait_until(lambda: visit(node, site, ["/"], count=1) == 1, "a hit of the front page")
+    wait_until(lambda: visit(node, site, paths, count=1, **more) == 1, "hits")
 
 
 def read_alerts(node: ServedNode) -> str:

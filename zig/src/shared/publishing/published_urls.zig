@@ -120,8 +120,8 @@ pub const PublishedUrls = struct {
     }
 };
 
-/// Return a hash of a request target that is the same on all nodes, and for all equivalent spellings
-/// of its percent-encoding. Returns null if the target is too long.
+/// Return a hash of a request target that is the same on all nodes, and for equivalent spellings of
+/// its percent-encoding. Returns null if the target is too long.
 pub fn hashTarget(target: []const u8) ?u64 {
     var buffer: [target_bytes_max]u8 = undefined;
     return std.hash.XxHash64.hash(0, decode(target, "/?#&=;+%", &buffer) orelse return null);
