@@ -112,6 +112,10 @@ _LIMITS: Final = (
     "a bypass rule for such pages."
 )
 _NO_EVIDENCE: Final = "No recipe is recommended, because the test has seen no public page to cache."
+_PERSONAL_FORM: Final = (
+    "No recipe is recommended, because pages differ between requests in {place}. A recipe shares "
+    "no page with a changing form field, but others may have a session ID in a link or a script."
+)
 _OVERRULE: Final = (
     "If all anonymous visitors may get the same pages, create the configuration with "
     '`config init --for {recipe}`, or set `recipe = "{recipe}"` in an existing `[[site]]` table.'
@@ -342,8 +346,12 @@ def _choose_recipe(own: Trial, suggested: str, pages: Sequence[ComparedPage]) ->
 
 
 def _is_cached(trial: Trial, page: ComparedPage) -> bool:
-    rules = trial.for_personal_forms if page.has_personal_form else trial
-    return any(rules.would_cache(_get_url(page), headers) for headers in page.responses)
+    return _has_ttl(trial.for_personal_forms if page.has_personal_form else trial, page)
+
+
+def _has_ttl(trial: Trial, page: ComparedPage) -> bool:
+    """Whether a page's URL and headers make it cacheable, whatever its content."""
+    return any(trial.would_cache(_get_url(page), headers) for headers in page.responses)
 
 
 def _count_cached(trial: Trial, pages: Sequence[ComparedPage]) -> int:
@@ -351,7 +359,7 @@ def _count_cached(trial: Trial, pages: Sequence[ComparedPage]) -> int:
 
 
 def _list_gained(old: Trial, new: Trial, pages: Sequence[ComparedPage]) -> list[ComparedPage]:
-    return [page for page in pages if _is_cached(new, page) and not _is_cached(old, page)]
+    return [page for page in pages if _has_ttl(new, page) and not _has_ttl(old, page)]
 
 
 def _get_url(page: ComparedPage) -> bytes:
@@ -412,6 +420,8 @@ def _object_to_recipe(own: Trial, trial: Trial, visits: Visits) -> Iterator[Site
     gained = _list_gained(own, trial, visits.pages)
     if personal := [page for page in gained if page.is_personal]:
         text = f"{start} {_describe_personal(personal[0])}."
+        if personal[0].has_personal_form:
+            text = _PERSONAL_FORM.format(place=personal[0].place)
         yield _make_finding("personal", personal, text, action)
     if dependent := [page for page in gained if _describe_without_remedy(page)]:
         text = f"{start} depend on {_describe_without_remedy(dependent[0])}."

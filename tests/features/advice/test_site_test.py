@@ -134,6 +134,7 @@ async def test_endless_headers_end_the_test_at_the_limit() -> None:
 
 PERSONAL: dict[str, Any] = {
     "constant token": lambda _: FORM.format("csrf_token", TOKEN),
+    "unnamed token": lambda _: FORM.format("x", secrets.token_hex()),
     "token in a script": lambda _: f"<script>csrfToken = '{TOKEN}'</script>",
     "address": lambda sent: f"<p>{read_address(sent)}</p>",
 }
@@ -149,7 +150,10 @@ async def test_one_personal_page_withholds_whatever_would_share_it(kind: str, li
 
 
 async def test_page_with_a_changing_form_field_leaves_the_others_cached() -> None:
-    test = await check(lambda sent: [FORM.format("x", next(_serials)) * (sent.target == b"/b")])
+    def render(sent: RecordedRequest) -> list[str]:
+        return [FORM.format("x", next(_serials)) * (sent.target == b"/b")]
+
+    test = await check(render, recipe="website")
     (finding,) = test["findings"]
     assert (test["recipe"], set(PATHS) - set(list_cached(test))) == ("website", {"/b"})
     assert finding["paths"] == ["/b"] and "key.ignored_fields" in finding["action"]

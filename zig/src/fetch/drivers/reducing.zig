@@ -113,7 +113,8 @@ fn keepsTrackingQuery(miss: *const Miss) bool {
     const input = &miss.input;
     if (!input.snapshot.site.origin.removes_only_tracking) return false;
     if (input.isAnonymous() or input.is_image) return false;
-    if (miss.cache.stale != null or miss.slices.transfer != null) return false;
+    const is_revalidation = miss.cache.stale != null and miss.cache.reason != .consent_cookie;
+    if (is_revalidation or miss.slices.transfer != null) return false;
     return tableOf(input).find(urlOf(input)) != .cacheable and
         !std.mem.eql(u8, input.snapshot.request.target, publishing.targetOf(input));
 }

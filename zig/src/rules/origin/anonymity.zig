@@ -61,8 +61,10 @@ pub fn mayShareByRule(site: *const Site, decision: *const Decision, request: Hea
     }
     // No other rule stores the response to a session.
     if (!site.cookies.areAllAmong(request) or request.has("authorization")) return false;
+    // Under a recipe, the tracking parameters are removed only for a response that is shared.
+    const keeps_tracking = site.origin.shares_published and site.origin.removes_only_tracking;
     return has_lifetime_rule or site.origin.has_default_ttl or site.key.cookies.len > 0 or
-        hasExtendingEdit(decision);
+        keeps_tracking or hasExtendingEdit(decision);
 }
 
 /// Whether a rule may override `private` in the response to a request.
