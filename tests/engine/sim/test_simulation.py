@@ -44,7 +44,7 @@ def check_seeds(
 
 @pytest.mark.slow
 def test_short_runs_pass_and_repeat_exactly(program: Path) -> None:
-    totals = check_seeds(program, range(1, 25), 250)
+    totals = check_seeds(program, range(1, 33), 250)
     assert not [name for name in REACHED if not totals[name]]
 
 
