@@ -379,14 +379,15 @@ fn mustRepeat(miss: *const Miss, candidate: Candidate) bool {
 ///
 /// Such a response normally makes the node repeat the request with all headers. With Retry-After,
 /// however, the origin is overloaded and does not want another request, unless it limits only a
-/// pseudonym, which other clients share. Content other than a page may be a one-time download,
-/// whose URL has shown a "not ready" page before, and would be lost.
+/// pseudonym, which other clients share. Content other than a page or a stream may be a one-time
+/// download, whose URL has shown a "not ready" page before, and would be lost.
 fn mustDeliver(miss: *const Miss) bool {
     const head = &miss.fetch.?.reading.head;
     if (head.status / 100 == 4 and miss.reduction.request.pseudonym != null) return false;
     if (Lines.find(head.lines, "retry-after") != null) return true;
     const media_type = Lines.find(head.lines, "content-type") orelse return false;
-    return head.status < 300 and !content_type.mayBePage(media_type.value);
+    const is_stream = std.ascii.startsWithIgnoreCase(media_type.value, "text/event-stream");
+    return head.status < 300 and !is_stream and !content_type.mayBePage(media_type.value);
 }
 
 /// Whether the next request for this URL can be sent without the visitor's headers, and thus store
