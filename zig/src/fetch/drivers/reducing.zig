@@ -386,8 +386,8 @@ fn mustDeliver(miss: *const Miss) bool {
     if (head.status / 100 == 4 and miss.reduction.request.pseudonym != null) return false;
     if (Lines.find(head.lines, "retry-after") != null) return true;
     const media_type = Lines.find(head.lines, "content-type") orelse return false;
-    const is_stream = std.ascii.startsWithIgnoreCase(media_type.value, "text/event-stream");
-    return head.status < 300 and !is_stream and !content_type.mayBePage(media_type.value);
+    if (content_type.isLiveStreamType(media_type.value)) return false;
+    return head.status < 300 and !content_type.mayBePage(media_type.value);
 }
 
 /// Whether the next request for this URL can be sent without the visitor's headers, and thus store

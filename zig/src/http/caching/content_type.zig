@@ -156,10 +156,12 @@ fn decodeFileName(scratch: *Scratch, uri: []const u8) Scratch.Error![]const u8 {
 /// Whether a response is an endless stream, such as server-sent events. A recording is useless to
 /// later clients.
 pub fn isLiveStream(headers: http_headers.Headers) bool {
-    return http_headers.startsWithAny(
-        char_scan.trim(headers.first("content-type") orelse ""),
-        &.{ "text/event-stream", "multipart/x-mixed-replace" },
-    );
+    return isLiveStreamType(headers.first("content-type") orelse "");
+}
+
+pub fn isLiveStreamType(media_type: []const u8) bool {
+    const types = [_][]const u8{ "text/event-stream", "multipart/x-mixed-replace" };
+    return http_headers.startsWithAny(char_scan.trim(media_type), &types);
 }
 
 /// Prefixes of the media types that are compressed already, or that say nothing about the content.
