@@ -6,6 +6,7 @@ import contextlib
 import http.client
 import os
 import signal
+import time
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -117,6 +118,9 @@ def test_another_origin_discards_responses_and_another_size_keeps_them(tmp_path:
             wait_for_line(node, "cache restored")
             assert request(node, "GET", "/cache/upload") == (200, b"kept")
             assert reason == "the origin has changed"
+            # A response from the second of a change counts as older than the change.
+            second = int(time.time())
+            wait_until(lambda: time.time() > second + 1, "the second has ended")
             assert fetch(node) == (200, BODY)
             assert len(other.requests) == 1
         with running(tmp_path, other, "third", "--memory", "24MiB") as node:
