@@ -157,7 +157,7 @@ async def warm_and_purge(page: Page, origin: RecordingOrigin) -> None:
     await page.get_by_role("dialog").get_by_text("previous origin").wait_for()
     await apply(page)
     await web.press(page, "Purge the site")
-    assert is_hit("/listed")
+    wait_until(lambda: is_hit("/listed"), "the page is revalidated")
     await purge()
     assert not is_hit("/listed")
 

@@ -27,7 +27,7 @@ const TABS = [
   { name: "advanced", title: "Advanced", keys: ["key", "compression"] },
 ];
 const findTab = (path: string) => TABS.find(({ keys }) => keys.includes(path.split(".")[0]!)) ?? TABS.at(-1)!;
-const TTL_NOTE = "Responses that are already cached keep their TTL and encoding. To apply the change to them, purge the site afterward.";
+const TTL_NOTE = "If this change affects cached responses, the next request for each of them revalidates it.";
 const ORIGIN_NOTE = "Responses of the previous origin can stay cached until they expire. If the new origin has different content, purge the site";
 const listOrigins = (site: Table) => [site, site.route ?? []].flat().map((each) => [(each as Table).origins, (each as Table).origin_host]);
 
