@@ -115,7 +115,7 @@ def _renew_ca(
     ca_file: Path, old: x509.Certificate, key: ec.EllipticCurvePrivateKey
 ) -> x509.Certificate:
     """Replace the CA's certificate with one that expires later, and keep a copy of the old one."""
-    renewed = x509.CertificateBuilder(
+    successor = x509.CertificateBuilder(
         issuer_name=old.subject,
         subject_name=old.subject,
         public_key=key.public_key(),
@@ -129,7 +129,7 @@ def _renew_ca(
     kept = directory.with_name(f"{directory.name}{_RETIRED_INFIX}{expiry}.pem")
     try:
         replace_file(kept, old.public_bytes(Encoding.PEM), mode=0o644)
-        replace_file(ca_file, renewed.public_bytes(Encoding.PEM), mode=0o644)
+        replace_file(ca_file, successor.public_bytes(Encoding.PEM), mode=0o644)
     except OSError as error:
         raise CertificateError(
             f"cannot renew the expiring CA in `{directory}`: {error.strerror}",
@@ -137,7 +137,7 @@ def _renew_ca(
         ) from error
     fix = f"install the new `{ca_file}` on your clients before their copy expires"
     _log.warning("built-in CA renewed", extra={"old_ca": str(kept), "fix": fix})
-    return renewed
+    return successor
 
 
 def _get_host_names() -> list[str]:

@@ -164,9 +164,9 @@ class _Run:
                 self._check(exchange, history)
             for agent, requests in received.items():
                 if agent.startswith("neurocache/"):
-                    self._check_own_requests("checks", requests, is_permitted_check)
+                    self._check_node_requests("checks", requests, is_permitted_check)
                 elif agent == REDUCED_AGENT:
-                    self._check_own_requests("reduced requests", requests, is_reduced_request)
+                    self._check_node_requests("reduced requests", requests, is_reduced_request)
 
     def _request_page(self, page: Page, state: str) -> list[tuple[Exchange, list[str]]]:
         """Read a page over each protocol, and sometimes send another kind of request."""
@@ -226,7 +226,7 @@ class _Run:
         while self._clients:
             self._clients.popitem()[1].close()
 
-    def _check_own_requests(
+    def _check_node_requests(
         self, kind: str, requests: list[Received], is_permitted: Callable[[Received], bool]
     ) -> None:
         """Check requests whose User-Agent names no client."""

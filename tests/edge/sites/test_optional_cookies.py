@@ -55,8 +55,8 @@ async def test_page_is_shared_without_its_cookies(
         first, second = [await edge.get(b"/a?page=2") for _ in range(2)]
     assert b"hit" in second.cache_status and second.body == b"page"
     assert not list_cookies(second)
-    is_own_request = origin.requests[0].get(b"x-forwarded-for") == b"127.0.0.1"
-    assert any(name == b"Set-Cookie" for name, _ in first.lines) == is_own_request
+    is_complete = origin.requests[0].get(b"x-forwarded-for") == b"127.0.0.1"
+    assert any(name == b"Set-Cookie" for name, _ in first.lines) == is_complete
 
 
 @pytest.mark.parametrize(

@@ -151,13 +151,13 @@ async def test_owner_of_a_key_shares_a_page_whose_link_only_a_peer_has_seen(orig
     assert origin.counts[target] == 2
 
 
-@pytest.mark.parametrize("refusal", [(b"403 Forbidden",), (b"429 Slow Down", b"Retry-After: 60")])
-async def test_ban_of_one_address_reaches_no_other_visitor(origin, refusal):
+@pytest.mark.parametrize("rejection", [(b"403 Forbidden",), (b"429 Slow Down", b"Retry-After: 60")])
+async def test_ban_of_one_address_reaches_no_other_visitor(origin, rejection):
     counts = Counter()
 
     async def respond(request):
         counts[address := request.get(b"x-forwarded-for")] += 1
-        status, *lines = refusal if counts[address] > 3 else (b"200 OK",)
+        status, *lines = rejection if counts[address] > 3 else (b"200 OK",)
         await request.respond(b"", TEXT, *lines, status=status)
 
     origin.default = respond

@@ -219,14 +219,14 @@ def test_renewed_local_ca_is_accepted_with_its_old_and_its_new_certificate(tmp_p
     old = init_ca(authority.parent, days=internal_ca.DAYS - 1).read_bytes()
     before = write(tmp_path / "trusted.pem", old)
     issued = internal_ca.issue_local(tmp_path, ())
-    renewed = authority.read_bytes()
-    assert renewed != old
+    new = authority.read_bytes()
+    assert new != old
     for trusted in (before, authority):
         _handshake(issued.served, trusted, "localhost", tmp_path)
     replaced = internal_ca.find_replaced_ca(tmp_path)
     assert replaced is not None and replaced.read_bytes() == old
     _handshake(internal_ca.issue_local(tmp_path, ()).served, before, "localhost", tmp_path)
-    assert authority.read_bytes() == renewed
+    assert authority.read_bytes() == new
 
 
 def test_local_ca_with_an_empty_key_is_an_error_with_a_fix(tmp_path: Path) -> None:

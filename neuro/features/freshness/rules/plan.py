@@ -451,7 +451,7 @@ class SitePlan:
         due_s = max(now_s, self.pages.cutoffs.site_wide_s + gap_s)
         self._removal_due_s = min(self._removal_due_s, due_s)
 
-    def record_refusal(self, now_s: float) -> None:
+    def record_rejection(self, now_s: float) -> None:
         """Record that the origin has begun to refuse all checks, with a status such as 401.
 
         Either it has banned the checks, or the site has become private. All copies are marked as

@@ -624,7 +624,7 @@ class SiteWatcher:
                 await asyncio.sleep(CONFIRMATION_TURNS * find_gap_s(self.site, refused.key))
                 return True
         if not host.pause.is_banned:
-            self.plan.record_refusal(monotonic())
+            self.plan.record_rejection(monotonic())
         host.record_ban(rejection.status, rejection.retry_after_s)
         return False
 

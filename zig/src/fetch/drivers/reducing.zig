@@ -427,7 +427,7 @@ pub fn withhold(miss: *Miss, action: Action) void {
 }
 
 /// Record that the response to a reduced request could not be shared because of its content. A
-/// client must then get the response to its own request.
+/// client must then get the response to its complete request.
 pub fn recordRejection(miss: *Miss, cause: shared_urls.RejectionCause) void {
     const input = &miss.input;
     tableOf(input).recordRejection(urlOf(input), clientOf(input), cause, input.loop().now_ms);

@@ -527,7 +527,7 @@ pub fn abandon(
 }
 
 /// Whether the origin has rejected a request for slices because of its client, as hotlink
-/// protection does. The client then needs the origin's response to its own request.
+/// protection does. The client then needs the origin's response to its headers.
 pub fn isClientRejected(input: *const Input, status: u16) bool {
     return status < 500 and input.restart_count < restarts_max;
 }
