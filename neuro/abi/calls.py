@@ -892,6 +892,14 @@ def set_invalidation_batch(engine: Engine, batch: int) -> None:
     call_engine(engine, "set_invalidation_batch", batch)
 
 
+def set_write_marker(engine: Engine, site_id: int, duration_s: int) -> None:
+    """Respond to a site's write requests without the query `write_completed` for `duration_s`.
+
+    Calls `set_write_marker` in zig/src/interface/engine_functions.zig.
+    """
+    call_engine(engine, "set_write_marker", site_id, duration_s)
+
+
 def choose_handling(engine: Engine, read: PeerRead) -> Handling | None:
     """Count a read of a peer's object, and decide whether to proxy, copy or redirect it.
 
@@ -949,6 +957,15 @@ def set_checked_pages(engine: Engine, site_id: int, update: CheckedUpdate | None
     Calls `set_checked_pages` in zig/src/interface/engine_functions.zig.
     """
     call_engine(engine, "set_checked_pages", site_id, update)
+
+
+def set_site_cutoff(engine: Engine, site_id: int, age_ms: int | None) -> None:
+    """Make all responses of a site outdated that were fetched more than `age_ms` ago. Null removes
+    this cutoff.
+
+    Calls `set_site_cutoff` in zig/src/interface/engine_functions.zig.
+    """
+    call_engine(engine, "set_site_cutoff", site_id, age_ms)
 
 
 def set_publication(engine: Engine, site_id: int, publication: Encoded[Publication] | None) -> None:

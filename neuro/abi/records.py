@@ -123,6 +123,13 @@ class PeerFailure(NamedTuple):
     detail: bytes
 
 
+class IncompleteCause(StrEnum):
+    """`IncompleteCause` in zig/src/fetch/messages/topics.zig."""
+
+    RATE_LIMIT = "rate-limit"
+    CACHE_GROUPS = "cache-groups"
+
+
 class StalePermission(StrEnum):
     """`StalePermission` in zig/src/fetch/messages/topics.zig."""
 
@@ -1650,7 +1657,6 @@ class CheckedUpdate(NamedTuple):
     sent_ms: int
     list: CheckedCutoffs
     site_wide_cutoff_ms: int
-    settings_cutoff_ms: int
     pages: bytes | str
 
 

@@ -33,6 +33,7 @@ from neuro.abi.records import (
     FinishedSpan,
     ImageQuery,
     ImageResult,
+    IncompleteCause,
     Listing,
     LocalResponse,
     OriginCookie,
@@ -79,7 +80,11 @@ PEER_FAILED: Final = Topic[PeerFailure, None]("peer-failed", read_peer_failure)
 
 INVALIDATE: Final = Topic[bytes, None]("invalidate", lambda value: value)
 
-INVALIDATION_SKIPPED: Final = Topic[None, None]("invalidation-skipped", lambda value: value)
+INVALIDATION_INCOMPLETE: Final = Topic[IncompleteCause, None](
+    "invalidation-incomplete", IncompleteCause
+)
+
+WRITE_COMPLETED: Final = Topic[None, None]("write-completed", lambda value: value)
 
 INVALIDATION_FAILED: Final = Topic[bytes, None]("invalidation-failed", lambda value: value)
 

@@ -14,8 +14,8 @@ from neuro.util.stored_format import StoredFormat
 # -- Purges and background checks
 
 PURGE_OUTBOX: Final = StoredFormat("purge-outbox", "purge-outbox/*")
-SITE_CHANGES: Final = StoredFormat("site-changes", "site-changes")
-SITE_SETTINGS: Final = StoredFormat("site-settings", "site-settings")
+SITE_CHANGES: Final = StoredFormat("site-changes", "site-changes", 2)
+SITE_SETTINGS: Final = StoredFormat("site-settings", "site-settings", 2)
 
 # -- Sites and origins
 

@@ -30,6 +30,7 @@ from neuro.edge.sites.cache_decision_log import DecisionLog
 from neuro.edge.sites.cache_rules_hash import digest_rules
 from neuro.edge.sites.challenge_page import derive_keys
 from neuro.edge.sites.site import Site
+from neuro.edge.sites.site_cutoffs import SiteCutoffs
 from neuro.edge.sites.site_identity import SiteIdFile
 from neuro.edge.sites.site_origins import SiteOrigins
 from neuro.edge.sites.site_policy_builder import make_policy
@@ -57,6 +58,7 @@ if TYPE_CHECKING:
 
     from neuro.edge.feature import Features
     from neuro.edge.peers.service import PeerServiceParts
+    from neuro.edge.sites.site_cutoffs import Summary
     from neuro.edge.sites.site_identity import SiteIds
     from neuro.edge.sites.site_rules import SiteRules
     from neuro.engine.settings import (
@@ -131,6 +133,7 @@ class EdgeService(Service):
         self.router = Router(engine, self.queries, self.get_sites, clock, get_unready_reasons)
         self.access = AccessFeed(engine.poll_access, lambda: calls.find_saturated_ms(engine) or 0)
         self.log_writer = AccessLogWriter(engine)
+        self.cutoffs = SiteCutoffs(engine, clock, data_dir)
         self.peers: PeerService | None = None
         """None without a cluster."""
         self.is_serving = asyncio.Event()
@@ -211,12 +214,17 @@ class EdgeService(Service):
             ConfigError, OSError: As for `prepare`.
         """
         # Raft is already running, and thousands of sites would stop its heartbeats.
-        table = await asyncio.to_thread(self._make_table, self.settings, self._site_id_file.load())
+        saved_ids = self._site_id_file.load()
+        table = await asyncio.to_thread(self._make_table, self.settings, saved_ids)
+        summaries = await asyncio.to_thread(self.cutoffs.summarize, self.settings)
         await self.geo.require(table.geo_conditions)
         self._site_id_file.save(table.ids)
+        self.cutoffs.used_ids = set(saved_ids.values())
         async with self._file_writers:
             await self._file_writers.enter_async_context(self._health)
-            self._install(self.settings, table)
+            self._file_writers.push_async_callback(self.cutoffs.save)  # A save may have failed.
+            self._install(self.settings, table, summaries)
+            await self.cutoffs.save()
             self._release_unused(table.open())
             peers = self.peers or contextlib.nullcontext()
             async with (
@@ -245,9 +253,10 @@ class EdgeService(Service):
         await asyncio.to_thread(table.encode, self._text_every)
         if not self.is_serving.is_set():
             return partial(self._install_later, settings)
+        summaries = await asyncio.to_thread(self.cutoffs.summarize, settings)
         # After a crash, the file must not lack a restriction under which responses were stored.
         await asyncio.to_thread(self._site_id_file.save, table.ids)
-        return partial(self._install, settings, table)
+        return partial(self._install, settings, table, summaries)
 
     async def settle(self) -> None:
         """Open the new sites, and wait until every engine thread enforces their rules."""
@@ -258,6 +267,7 @@ class EdgeService(Service):
         self._release_unused(self.sites.open())
         while not self.engine.are_sites_settled():
             await asyncio.sleep(_SETTLE_POLL_S)
+        await self.cutoffs.save()
 
     async def check(self, settings: EdgeSettings) -> None:
         """Validate settings without applying them, raising the same errors as `prepare`.
@@ -370,8 +380,11 @@ class EdgeService(Service):
         """Leave the settings to `serve`."""
         self.settings = settings
 
-    def _install(self, settings: EdgeSettings, table: SiteTable) -> None:
+    def _install(
+        self, settings: EdgeSettings, table: SiteTable, summaries: Mapping[str, Summary]
+    ) -> None:
         """Activate a compiled site table. Cannot fail."""
+        self.cutoffs.install(settings, table, summaries)
         self._health.configure(settings.sites)
         self._resize_pools(settings)
         calls.set_local_alias(self.engine, table.local_alias)

@@ -49,18 +49,6 @@ class CheckedList(NamedTuple):
     """Identifies the site's rules that the list has applied. The engine does not get it."""
 
 
-class NodeCutoffs(NamedTuple):
-    """The cutoffs of a site that each node adds to the watcher's list."""
-
-    site_wide_ms: int = 0
-    """Older copies of all pages are outdated, so they no longer need any removed file."""
-    settings_ms: int = 0
-    """Older copies of any kind were fetched under other settings, and are outdated."""
-
-
-_NO_CUTOFFS: Final = NodeCutoffs()
-
-
 def to_ms(time_s: float) -> int:
     """Convert a monotonic time. Minus infinity, which stands for never, becomes 0."""
     return int(1_000 * max(0.0, time_s - _EPOCH_S))
@@ -109,9 +97,14 @@ class CheckedPages:
         self._engine = engine
 
     def set_list(
-        self, site_id: int, checked: CheckedList, now_ms: int, own: NodeCutoffs = _NO_CUTOFFS
+        self, site_id: int, checked: CheckedList, now_ms: int, site_wide_ms: int = 0
     ) -> None:
-        """Replace the list of a site. `now_ms` is the present time of its watcher."""
+        """Replace the list of a site.
+
+        Args:
+            now_ms: The present time of its watcher.
+            site_wide_ms: Older copies of all pages are outdated, so they need no removed file.
+        """
         cutoffs = CheckedCutoffs(
             checked_until_ms=checked.checked_until_ms,
             pages_cutoff_ms=checked.pages_cutoff_ms,
@@ -120,7 +113,7 @@ class CheckedPages:
             is_ttl_mostly_final=checked.is_ttl_mostly_final,
             is_change_applied=checked.is_change_applied,
         )
-        update = CheckedUpdate(now_ms, cutoffs, own.site_wide_ms, own.settings_ms, checked.pages)
+        update = CheckedUpdate(now_ms, cutoffs, site_wide_ms, checked.pages)
         try:
             calls.set_checked_pages(self._engine, site_id, update)
         except TypeError:  # A peer has sent a time that is out of range.

@@ -57,7 +57,9 @@ ERASURES: Final = Owner("models/erased-prefixes/", NODE_COUNT_MAX, 13 * MIB)
 DASHBOARD_LOGINS: Final = Owner("dashboard-logins")
 """One value, with the hashes of the dashboard's sessions and login codes."""
 UNDECLARED: Final = Owner("")
-"""All other names, such as those that a newer build writes during a rolling upgrade."""
+"""All other names, such as the write markers, and those that a newer build writes during a rolling
+upgrade.
+"""
 
 OWNERS: Final = tuple(
     sorted(

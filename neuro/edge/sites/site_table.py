@@ -56,6 +56,7 @@ _PER_SITE_SETTINGS: Final[dict[str, Any]] = {
 """Settings that may differ between sites that share engine rules, with neutral values. Their
 origins may differ too, but rules depend on whether there are any, and on `dashboard`.
 """
+_NO_RULES: Final = SiteConfig()
 _COMPILED_FILE_KEYS: Final = [key for key, use in SITE_FILE_KEYS.items() if use.read_by == "rules"]
 _get_shared_settings = attrgetter(
     *(item.name for item in fields(SiteConfig) if item.name not in (*_PER_SITE_SETTINGS, "origins"))
@@ -140,6 +141,9 @@ class SiteTable:
         """The public URL for which the engine serves requests to `localhost`, or nothing."""
         self._titled = {site.title: site for site in self._sites}
         self.titles = self._titled.keys()
+        self.shielded_titles = [
+            site.title for site in settings.sites if (site.down_site or site.rules or _NO_RULES).shield
+        ]
         self.rows: dict[str, int] = dict(active.rows) if active else {"": 0}
         """Each site's row in the engine's counters. Rows are never reused, because responses can
         outlive a table.
@@ -213,6 +217,11 @@ class SiteTable:
         """Return the name of the site that serves a host, or an empty string. Thread-safe."""
         site = self._hosts.find(authority)
         return "" if site is None else site.title
+
+    def find_first_host(self, authority: bytes) -> str:
+        """Return the first host pattern of the site that serves a host, or an empty string."""
+        site = self._hosts.find(authority)
+        return site.hosts[0] if site is not None and site.hosts else ""
 
     def find_id(self, title: str) -> int:
         """Return the ID that the engine stores with the responses of a site, or 0."""

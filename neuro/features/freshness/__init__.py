@@ -34,7 +34,6 @@ The parts are:
   fetches into `messages`. `relay` carries those to the watcher, and carries the watcher's orders to
   remove old copies and its list for `serving` to the other nodes. Each node keeps the `histories`
   of its sites, so that cutoffs survive a failover and a restart.
-- `settings_changes` makes a site's copies outdated if its settings change, also without checks.
 - `sitemaps` reads the pages that a site lists.
 - `comparison` decides whether a page with different bytes or headers has really been edited.
 - `sending` sends all background requests, including prefetches. They wait in their site's `queue`,

@@ -23,7 +23,6 @@ from neuro.features.freshness.page_views import PageViewCounter
 from neuro.features.freshness.sending.pause import is_rejection
 from neuro.features.freshness.sending.queue import Reason
 from neuro.features.freshness.sending.sender import Sender
-from neuro.features.freshness.settings_changes import SettingsChanges
 from neuro.features.freshness.status import NodePageViews, sum_by_site
 from neuro.features.freshness.stored_copies import has_copy
 from neuro.features.freshness.watching.site_report import describe_site
@@ -45,9 +44,8 @@ if TYPE_CHECKING:
     from neuro.config import Config
     from neuro.edge.service import EdgeService
     from neuro.edge.sites.site import Site
-    from neuro.edge.sites.site_table import SiteTable
     from neuro.engine.background_fetches import FetchResult
-    from neuro.engine.settings import EdgeSettings, SiteSettings
+    from neuro.engine.settings import SiteSettings
     from neuro.features.freshness.comparison.fetch_results import FetchedObject
     from neuro.features.freshness.status import SitePageViews
     from neuro.features.freshness.watching.watchers import Purges
@@ -116,12 +114,6 @@ class FreshnessFeature(Feature):
             rates=self.rates,
             checked=self._checked,
         )
-        self._settings_changes = SettingsChanges(
-            edge.data_dir,
-            edge.clock,
-            self.watchers.lists.set_settings_cutoff,
-            has_restored_cache=edge.store.restore_status().previous != "none",
-        )
         self._page_views = PageViewCounter(
             slab, edge.access, edge.get_sites, edge.displayed_prefetches
         )
@@ -134,7 +126,7 @@ class FreshnessFeature(Feature):
         ]
 
     async def _lifespan(self) -> AsyncIterator[None]:
-        async with self.parser, self.comparer, self.sender, self.watchers, self._settings_changes:
+        async with self.parser, self.comparer, self.sender, self.watchers:
             with self._calls.offer(READ_PAGE_VIEWS, self._read_page_views):
                 yield
 
@@ -142,10 +134,6 @@ class FreshnessFeature(Feature):
         return lambda: self.sender.set_limits(BackgroundLimits.from_policy(config.policy))
 
     # ------------------------------------------------------------------ sites
-
-    def install_sites(self, settings: EdgeSettings, _table: SiteTable, /) -> None:
-        if not settings.lacks_revision:  # Otherwise, the sites are not known yet.
-            self._settings_changes.set_sites(settings.sites)
 
     def open_site(self, _settings: SiteSettings, site: Site, /) -> Site:
         return replace(site, has_checks=site.rules.config.has_checks)

@@ -30,6 +30,7 @@ if TYPE_CHECKING:
 
     from neuro.cluster.lifecycle.membership_admin import Control
     from neuro.engine.queries import Queries, Query
+    from neuro.features.purge.lost_invalidations import LostInvalidations
     from neuro.features.purge.purger import Purger
 
 CLUSTER_WAIT_S: Final = APPLIED_WAIT_S + scale_deadline(1.0)
@@ -42,11 +43,17 @@ class AnnouncedPaths(Service):
     """Service that purges announced paths. After its exit, it saves them for the next process."""
 
     def __init__(
-        self, purger: Purger, queries: Queries, control: Control | None, data_dir: Path
+        self,
+        purger: Purger,
+        queries: Queries,
+        losses: LostInvalidations,
+        control: Control | None,
+        data_dir: Path,
     ) -> None:
+        self._losses = losses
         self._purger = purger
         self._control = control
-        self._outbox = Outbox(data_dir, "announced")
+        self._outbox = Outbox(data_dir, "announced", losses.report_purge)
         self._tasks = BackgroundTasks()
         self._is_running = False
         self.request_services = (self._outbox, self._tasks)
@@ -74,8 +81,10 @@ class AnnouncedPaths(Service):
         await self._outbox.save()
         if self._is_running:
             self._set_uncommitted(has_uncommitted=not is_committed())
-            with contextlib.suppress(OSError):  # The purger logs it, and the node becomes unready.
+            try:
                 await self._purger.purge_locally(selectors, actor=ANNOUNCEMENT_ACTOR)
+            except OSError:  # The purger logs it, and the node becomes unready.
+                self._losses.report_purge(selectors[0], "a purge was not written to disk")
 
     async def _commit(self, selectors: Sequence[Selector], actor: str) -> None:
         try:

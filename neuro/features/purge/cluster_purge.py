@@ -153,6 +153,10 @@ class ClusterPurges(Service):
         """Append a purge together with those of other nodes, and wait only for its commit."""
         await self._shared.append_batched(purge)
 
+    async def submit_now(self, purge: Purge) -> None:
+        """Append a purge, and wait only for its commit."""
+        await self._shared.append(purge)
+
     async def submit_placeholder(self) -> None:
         """Record in the cluster's log that it lacks some purges. Raises the errors of `submit`."""
         async with self._placeholder_lock:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from neuro.edge.feature import Feature
@@ -13,6 +14,11 @@ from neuro.features.purge.history import PurgeHistory
 from neuro.features.purge.http_purge_handler import PurgeMethod
 from neuro.features.purge.lag_monitor import PurgeLagMonitor
 from neuro.features.purge.log import PURGE_LOG_NAME, LocalPurgeLog
+from neuro.features.purge.lost_invalidations import (
+    LostInvalidations,
+    list_cut_off_sites,
+    may_advance_cutoffs,
+)
 from neuro.features.purge.purger import Purger
 from neuro.features.purge.status import PurgeStats
 from neuro.telemetry.alerts import make_alerts
@@ -25,6 +31,7 @@ if TYPE_CHECKING:
     from collections.abc import (
         AsyncIterator,
         Iterator,
+        Sequence,
     )
 
     from neuro.cluster.coordination.rewind_alert import LostState
@@ -32,6 +39,7 @@ if TYPE_CHECKING:
     from neuro.config import Config
     from neuro.edge.service import EdgeService
     from neuro.edge.sites.site_table import SiteTable
+    from neuro.engine.cache.purge_rule import Purge
     from neuro.engine.settings import EdgeSettings
     from neuro.features.purge.history import PurgeListener
     from neuro.telemetry.schemas.status import Alert
@@ -73,9 +81,18 @@ class PurgeFeature(Feature):
             edge.clock,
             # A bound method would keep the site table that a reload replaces.
             lambda selector: edge.sites.normalize_selector(selector),  # noqa: PLW0108
+            self._advance_cutoffs,
         )
-        self._announced = AnnouncedPaths(self.purger, edge.queries, control, config.node.data_dir)
-        self.request_services = self._announced.request_services
+        data_dir = config.node.data_dir
+        self._losses = losses = LostInvalidations(edge, self.purger, control, data_dir)
+        self.add_listener(losses)
+        self._announced = AnnouncedPaths(self.purger, edge.queries, losses, control, data_dir)
+        self._invalidation = ClusterInvalidation(config, edge, self.purger, losses, control)
+        self.request_services = (
+            losses.outbox,
+            *self._announced.request_services,
+            *self._invalidation.request_services,
+        )
         self._method = PurgeMethod(
             self.purger, edge.settings.purge_tokens, edge.clock, edge.get_sites
         )
@@ -94,10 +111,6 @@ class PurgeFeature(Feature):
             node=config.node.id,
             may_have_missed=control.has_peers,
         )
-        self._invalidation = ClusterInvalidation(
-            edge.engine, edge.queries, self.purger, lambda: control.has_peers, config.node.data_dir
-        )
-        self.request_services = (*self.request_services, *self._invalidation.request_services)
         self._lag = PurgeLagMonitor(
             log,
             edge.store.slab,
@@ -111,8 +124,8 @@ class PurgeFeature(Feature):
             stack.callback(self._log.close)
             await stack.enter_async_context(self.purger)
             await stack.enter_async_context(self._announced)
+            await stack.enter_async_context(self._invalidation)
             if self._control is not None:
-                await stack.enter_async_context(self._invalidation)
                 await stack.enter_async_context(run_tasks(self._lag.run))
             yield
 
@@ -121,8 +134,15 @@ class PurgeFeature(Feature):
 
         This returns at once. The purge is batched, and retried until it is committed.
         """
-        if self._control is not None:
-            self._invalidation.replace_copies(key, exempt_node)
+        self._invalidation.replace_copies(key, exempt_node)
+
+    def report_loss(self, authority: bytes, cause: str) -> None:
+        """Have all nodes revalidate the site of a host, at a limited rate. `cause` is logged."""
+        self._losses.report(authority, cause)
+
+    async def _advance_cutoffs(self, purges: Sequence[Purge]) -> None:
+        if purges := [each for each in purges if may_advance_cutoffs(each)]:
+            await self._edge.cutoffs.advance(partial(list_cut_off_sites, purges))
 
     def add_listener(self, listener: PurgeListener) -> None:
         """Report each later purge to another feature."""

@@ -6,6 +6,9 @@ so that a flood of one cannot displace or delay another.
 The pending purges are saved as a snapshot in a new file, and the older files are then deleted. At a
 restart, two processes write at once: the previous one saves what its last requests have caused.
 The sender therefore adopts every file that it does not know. A purge may thus be committed twice.
+
+No purge is dropped silently. An overflow and an unreadable file are reported as losses. A process
+that cannot write its snapshot leaves an empty file, which needs no space, and is unreadable.
 """
 
 from __future__ import annotations
@@ -22,12 +25,14 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 import msgpack
 
+from neuro.cluster.coordination.call_codec import make_reader
+from neuro.config.data_files import PURGE_OUTBOX
 from neuro.engine.cache.purge_rule import MESSAGE_BYTES_MAX, PurgeInvalid, Selector, SelectorKind
 from neuro.errors import NeuroCacheError
-from neuro.util.atomic_files import replace_file
 from neuro.util.backoff import Backoff
 from neuro.util.service import Service, run_tasks
-from neuro.util.tasks import find_tick_delay_s, finish_in_thread
+from neuro.util.stored_format import is_leftover, set_aside
+from neuro.util.tasks import find_tick_delay_s, finish_in_thread, wait_until
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator
@@ -48,6 +53,8 @@ PENDING_BYTES_MAX: Final = 16 << 20
 
 Commit = Callable[[Sequence[Selector], str], Awaitable[None]]
 """Commits selectors with an actor. Raises `NeuroCacheError` or `OSError` if it must be repeated."""
+ReportLoss = Callable[[Selector | None, str], None]
+"""Takes a purge that is lost, or None if it is unknown, and the cause."""
 
 
 class _Entry(NamedTuple):
@@ -62,34 +69,45 @@ class Outbox(Service):
         name: The start of the names of its files.
     """
 
-    def __init__(self, data_dir: Path, name: str, count_max: int = PENDING_MAX) -> None:
+    def __init__(
+        self, data_dir: Path, name: str, report_loss: ReportLoss, count_max: int = PENDING_MAX
+    ) -> None:
+        self._report_loss = report_loss
         self._directory = data_dir / DIRECTORY_NAME
         self._name = name
         self._count_max = count_max
         self._pending: dict[_Entry, int] = {}  # With the number of the last `add`.
         self._pending_bytes = 0
         self._add_numbers = count()
-        self._is_overflowing = False
+        self._unsaved_marker = self._make_path()
         self._known_files: set[Path] = set()  # Those that the next snapshot replaces.
         self._file_lock = asyncio.Lock()
         self._is_unsaved = asyncio.Event()
         self._has_additions = asyncio.Event()
 
     async def _lifespan(self) -> AsyncIterator[None]:
+        with contextlib.suppress(OSError):  # The disk may be full when it is needed.
+            self._directory.mkdir(exist_ok=True)
         async with run_tasks(self._save_continually):
             yield
         await self.save()
 
     def add(self, selector: Selector, actor: str) -> bool:
-        """Queue a purge, and return False if the outbox is full."""
-        entry = _Entry(actor, selector)
-        if entry not in self._pending:
-            if len(self._pending) >= self._count_max or self._pending_bytes > PENDING_BYTES_MAX:
-                self._report_overflow()
-                return False
-            self._pending_bytes += len(selector.text)
-        self._pending[entry] = next(self._add_numbers)
+        """Queue a purge. If the outbox is full, report its loss and return False."""
         self._is_unsaved.set()
+        return self._add(_Entry(actor, selector))
+
+    def _add(self, entry: _Entry) -> bool:
+        if entry not in self._pending:
+            is_full = (
+                len(self._pending) >= self._count_max or self._pending_bytes > PENDING_BYTES_MAX
+            )
+            # The loss of anything else can be reported as a purge of everything.
+            if is_full and entry.selector.kind is not SelectorKind.ALL:
+                self._report_loss(entry.selector, "too many pending purges")
+                return False
+            self._pending_bytes += len(entry.selector.text)
+        self._pending[entry] = next(self._add_numbers)
         self._has_additions.set()
         return True
 
@@ -102,28 +120,39 @@ class Outbox(Service):
         """Whether all purges are committed."""
         return not self._pending
 
-    async def send(self, commit: Commit, *, pause_s: float = INTERVAL_S) -> None:
+    async def send(
+        self,
+        commit: Commit,
+        *,
+        pause_s: float = INTERVAL_S,
+        is_due: Callable[[Selector], bool] = lambda _: True,
+    ) -> None:
         """Commit batches until canceled. Successful ones start at least `pause_s` apart."""
         now_s = asyncio.get_running_loop().time
         backoff = Backoff(INTERVAL_S, RETRY_S_MAX)
         while True:
             self._has_additions.clear()
             await self._adopt_files()
-            if self.is_empty:
+            if not (batches := self._make_batches(is_due)):
                 with contextlib.suppress(TimeoutError):
                     async with asyncio.timeout(find_tick_delay_s(INTERVAL_S)):
                         await self._has_additions.wait()
                 continue
             started_s = now_s()
-            attempts = [self._try_commit(commit, *each) for each in self._make_batches().items()]
-            if all(await asyncio.gather(*attempts)):
+            if await self._try_commit_all(commit, batches):
                 backoff.reset()
                 await asyncio.sleep(started_s + pause_s - now_s())
             else:
                 await backoff.wait()
 
+    async def flush(self, commit: Commit) -> None:
+        """Commit all purges without a pause, until an attempt fails. `send` must have ended."""
+        while batches := self._make_batches(lambda _: True):
+            if not await self._try_commit_all(commit, batches):
+                return
+
     async def save(self) -> None:
-        """Make the pending purges durable. After a disk error, they are kept only in memory."""
+        """Make the pending purges durable, or else their loss."""
         async with self._file_lock:
             if not self._is_unsaved.is_set():
                 return
@@ -132,19 +161,31 @@ class Outbox(Service):
                 await finish_in_thread(partial(self._write_snapshot, list(self._pending)))
             except OSError as error:
                 _log.warning("pending purges not saved", extra={"reason": str(error)})
+                with contextlib.suppress(OSError):
+                    await finish_in_thread(self._unsaved_marker.touch)
+                    self._known_files.add(self._unsaved_marker)
+
+    async def wait_for_adoption(self, timeout_s: float) -> None:
+        """Wait until another process has deleted the saved files, which it does after the commit."""
+        await wait_until(lambda: not any(map(os.path.exists, self._known_files.copy())), timeout_s)
 
     # ------------------------------------------------------------- sending
 
-    def _make_batches(self) -> dict[str, dict[_Entry, int]]:
-        """Return the oldest entries by actor."""
+    def _make_batches(self, is_due: Callable[[Selector], bool]) -> dict[str, dict[_Entry, int]]:
+        """Return the oldest entries that are due, by actor."""
         batches = defaultdict[str, dict[_Entry, int]](dict)
         size_bytes = 0
-        for position, (entry, number) in enumerate(self._pending.items()):
+        due = (each for each in self._pending.items() if is_due(each[0].selector))
+        for position, (entry, number) in enumerate(due):
             if position == BATCH_MAX or size_bytes > BATCH_BYTES_MAX:
                 break
             batches[entry.actor][entry] = number
             size_bytes += len(entry.selector.text)
         return batches
+
+    async def _try_commit_all(self, commit: Commit, batches: dict[str, dict[_Entry, int]]) -> bool:
+        attempts = [self._try_commit(commit, *each) for each in batches.items()]
+        return all(await asyncio.gather(*attempts))
 
     async def _try_commit(self, commit: Commit, actor: str, batch: dict[_Entry, int]) -> bool:
         try:
@@ -160,16 +201,8 @@ class Outbox(Service):
                 self._pending_bytes -= len(entry.selector.text)
             else:
                 self._pending[entry] = latest_number
-        if self.is_empty:
-            self._is_overflowing = False
         self._is_unsaved.set()
         return True
-
-    def _report_overflow(self) -> None:
-        if not self._is_overflowing:
-            fields = {"cause": self._name, "fix": "purge the changed sites explicitly"}
-            _log.warning("too many pending purges, some were dropped", extra=fields)
-        self._is_overflowing = True
 
     # --------------------------------------------------------------- files
 
@@ -183,41 +216,46 @@ class Outbox(Service):
         rows = [(actor, selector.kind.value, selector.text) for actor, selector in entries]
         replaced = list(self._known_files)
         if rows:
-            self._directory.mkdir(exist_ok=True)
-            path = self._directory / f"{self._name}-{os.urandom(8).hex()}"
-            replace_file(path, msgpack.packb(rows))
+            path = self._make_path()
+            PURGE_OUTBOX.write(path, msgpack.packb(rows))
             self._known_files.add(path)
         for path in replaced:
             path.unlink(missing_ok=True)
             self._known_files.remove(path)
+
+    def _make_path(self) -> Path:
+        return self._directory / f"{self._name}-{os.urandom(8).hex()}"
 
     async def _adopt_files(self) -> None:
         if self._file_lock.locked():
             return  # The directory may already have this process's next file.
         async with self._file_lock:
             for path in self._list_unknown_files():
-                with contextlib.suppress(OSError):  # Its writer may have replaced it.
-                    for actor, selector in await finish_in_thread(partial(_read_snapshot, path)):
-                        self.add(selector, actor)
-                    self._known_files.add(path)
-                    self._is_unsaved.set()
+                await self._adopt_file(path)
+
+    async def _adopt_file(self, path: Path) -> None:
+        """Take over a file's purges. It stays until the next snapshot."""
+        try:
+            entries = await finish_in_thread(partial(PURGE_OUTBOX.read, path, _decode))
+        except FileNotFoundError:
+            return  # Its writer has replaced it.
+        except (OSError, ValueError) as error:
+            self._report_loss(None, "pending purges unreadable")
+            if await finish_in_thread(partial(set_aside, path, str(error))):
+                return
+            entries = []
+        self._known_files.add(path)
+        for entry in entries:
+            self._add(entry)
 
     def _list_unknown_files(self) -> set[Path]:
         try:
             paths = {path for path in self._directory.iterdir() if path.name.startswith(self._name)}
         except OSError:
             return set()
-        return paths - self._known_files
+        return {path for path in paths - self._known_files if not is_leftover(path)}
 
 
-def _read_snapshot(path: Path) -> list[_Entry]:
-    """Return the entries of a file, or none if it is corrupt. Raises OSError."""
-    entries = []
-    try:
-        for row in msgpack.unpackb(path.read_bytes()):
-            match row:
-                case [str(actor), str(kind), bytes(text)]:
-                    entries.append(_Entry(actor, Selector(SelectorKind(kind), text)))
-    except ValueError, TypeError, msgpack.UnpackException:
-        _log.error("pending purges unreadable", extra={"file": str(path)})
-    return entries
+def _decode(content: bytes) -> list[_Entry]:
+    rows = make_reader(list[tuple[str, SelectorKind, bytes]])(msgpack.unpackb(content))
+    return [_Entry(actor, Selector(kind, text)) for actor, kind, text in rows]

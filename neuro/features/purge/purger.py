@@ -4,7 +4,8 @@ In a cluster, purges arrive from the replicated log (`cluster_purge`) and take t
 purge goes through these steps:
 
 1. Fetches in progress are prevented from storing matching objects.
-2. The purge is bounded by the generation of the newest fill.
+2. The purge is bounded by the generation of the newest fill. Some purges also advance the cutoffs
+   of sites (`lost_invalidations`).
 3. It is written durably to the local log.
 4. A purge of URLs removes their objects through the index, and is acknowledged.
 5. For any other purge, a rule in the slab stops matching objects from being served. The purge is
@@ -44,7 +45,7 @@ from neuro.util.service import Service, run_tasks
 from neuro.util.tasks import finish_in_thread
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Callable, Sequence
+    from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 
     from neuro.cluster.coordination.rewind_alert import RewindAlert
     from neuro.cluster.metadata.control_plane_interfaces import PurgeProgress, SharedPurgeLog
@@ -132,8 +133,10 @@ class Purger(Service):
         history: PurgeHistory,
         clock: Clock,
         normalize: Callable[[Selector], Selector],
+        advance_cutoffs: Callable[[Sequence[Purge]], Awaitable[None]],
     ) -> None:
         self._normalize = normalize
+        self._advance_cutoffs = advance_cutoffs
         self._store = store
         self._log = log
         self._history = history
@@ -219,6 +222,11 @@ class Purger(Service):
         """Commit a purge to the cluster without waiting for its effect. Raises as `purge` does."""
         assert self._shared is not None
         await self._shared.submit_batched(self._make_purge(selectors, is_soft=False, actor=actor))
+
+    async def commit(self, selectors: Sequence[Selector], *, is_soft: bool, actor: str) -> None:
+        """Like `purge_eventually`, but do not wait for a batch with the purges of other nodes."""
+        assert self._shared is not None
+        await self._shared.submit_now(self._make_purge(selectors, is_soft=is_soft, actor=actor))
 
     def _make_purge(self, selectors: Sequence[Selector], *, is_soft: bool, actor: str) -> Purge:
         self._check(selectors)
@@ -365,6 +373,7 @@ class Purger(Service):
                 continue
             try:
                 entries = [job.entry for job in jobs]
+                await self._advance_cutoffs([entry.purge for entry in entries])
                 shared = max((job.shared for job in jobs if job.shared), default=None)
                 async with self._log_lock:
                     logged, found = await finish_in_thread(partial(self._commit, entries, shared))

@@ -2,6 +2,7 @@
 
 const std = @import("std");
 const abi_types = @import("../shared/abi_types.zig");
+const cache_control = @import("../http/caching/cache_control.zig");
 const classification = @import("../http/classification.zig");
 const forwarding = @import("../http/proxying/forwarding.zig");
 const http_headers = @import("../http/headers.zig");
@@ -90,15 +91,20 @@ pub fn send(miss: *Miss, scratch: *Scratch) Error!void {
     const now_ms = miss.loop().now_ms;
     const set: *origin_set.OriginSet = @ptrFromInt(miss.input.route().origin_set);
     if (miss.background.kind == .peer_copy) return miss.finish();
+    // Checks always go to the same origin. During a rolling deployment, the origins run different
+    // releases, and a check of all pages must see only one of them.
+    const is_pinned = miss.background.isCheck() or miss.background.kind == .download;
+    // Nor may a check see a shield's cache.
+    if (is_pinned and miss.origin.shield_use == .lookup and set.findShields() != 0) {
+        miss.origin.shield_use = .refresh;
+    }
     try serialize(miss, scratch, try planHeaders(miss, scratch));
     try miss.input.keepRequest();
     const method = miss.origin.head.method;
     // Two nodes may be each other's shield.
-    const is_direct = miss.input.has_passed_before or mustSkipShields(miss);
+    const is_direct = miss.input.has_passed_before or mustSkipShields(miss) or
+        miss.origin.shield_use == .last_resort;
     const shields = if (is_direct) set.findShields() else 0;
-    // Checks always go to the same origin. During a rolling deployment, the origins run different
-    // releases, and a check of all pages must see only one of them.
-    const is_pinned = miss.background.isCheck() or miss.background.kind == .download;
     miss.origin.attempts = .{
         .set = set,
         .is_pinned = is_pinned,
@@ -265,7 +271,9 @@ pub fn listValidators(
     meta: *const Metadata,
 ) Scratch.Error!Headers {
     if (!request_plan.maySendValidators(meta, input.snapshot.settings.rules_digest)) return .{};
-    if (stale.traits.kind.is_page and input.loop().isOutdated(stale)) return .{};
+    const is_doubted = input.loop().isOutdated(stale) or
+        cache_control.demandsRefresh(input.request.message.headers);
+    if (stale.traits.kind.is_page and is_doubted) return .{};
     const stored = try Headers.parse(scratch, stale.headers());
     return validation.preconditions(scratch, stored, @intCast(input.loop().wall_s));
 }
@@ -301,6 +309,10 @@ fn serialize(miss: *Miss, scratch: *Scratch, planned: Headers) Error!void {
     );
     headers = try headers.without(scratch, .{http_headers.staticNames(&.{"host"})});
     headers = try forward_auth.addIdentity(miss, scratch, headers);
+    if (miss.origin.shield_use == .refresh) {
+        const value = cache_control.refresh_directive;
+        headers = try headers.extend(scratch, &.{.{ .name = "Cache-Control", .value = value }});
+    }
     headers = try request_body.addFraming(&miss.input, scratch, method, headers);
     headers = try request_headers.addUpgrade(&miss.input, scratch, headers);
     if (miss.trace != null) {

@@ -44,6 +44,7 @@ const forward_auth = @import("drivers/forward_auth.zig");
 const peer_client = @import("drivers/peer_client.zig");
 const peering = @import("drivers/peering.zig");
 const publishing = @import("drivers/publishing.zig");
+const shielding = @import("drivers/shielding.zig");
 const slicing = @import("drivers/slicing.zig");
 const filling = @import("drivers/filling.zig");
 const Error = @import("state/error.zig").Error;
@@ -125,6 +126,7 @@ fn receiveResponse(miss: *Miss, scratch: *Scratch) Error!void {
     if (miss.slices.transfer) |transfer| _ = try transfer.send();
     try client_response.sendInterim(miss, scratch);
     if (origin_request.hasFailed(&miss.origin, fetch)) return origin_request.retry(miss, scratch);
+    if (fetch.hasHead() and try shielding.tryRejectOldCopy(miss, scratch)) return;
     if (fetch.hasHead() and try failure.tryReplaceError(miss, scratch)) return;
     if (fetch.hasHead() and try removed_files.tryKeep(miss, scratch)) return;
     if (origin_response.isReady(miss)) try origin_response.storeOrPass(miss, scratch);

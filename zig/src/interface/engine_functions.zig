@@ -272,6 +272,11 @@ pub fn set_invalidation_batch(engine: *Engine, batch: u64) void {
     engine.shared.cluster.invalidation_batch.store(batch, .seq_cst);
 }
 
+/// Respond to a site's write requests without the query `write_completed` for `duration_s`.
+pub fn set_write_marker(engine: *Engine, site_id: u32, duration_s: u16) void {
+    engine.shared.cluster.write_markers.set(site_id, duration_s, readNowMs());
+}
+
 /// A client's read of an object of the object API that only peers have.
 const PeerRead = struct {
     key: []const u8,
@@ -343,6 +348,14 @@ pub fn count_demand_fetches(engine: *Engine) u64 {
 pub fn set_checked_pages(engine: *Engine, site_id: u32, update: ?checked_pages.Update) void {
     const checked = &engine.shared.checked_pages;
     checked.set(site_id, update orelse return checked.remove(site_id), readNowMs()) catch {};
+}
+
+/// Make all responses of a site outdated that were fetched more than `age_ms` ago. Null removes
+/// this cutoff.
+pub fn set_site_cutoff(engine: *Engine, site_id: u32, age_ms: ?u56) !void {
+    const now_ms: i64 = @intCast(readNowMs());
+    const cutoff_ms = if (age_ms) |age| now_ms - age else null;
+    try engine.shared.checked_pages.setSiteCutoff(site_id, cutoff_ms);
 }
 
 /// Replace what a site's sitemap and robots.txt publish. Null or a malformed value removes it.

@@ -13,6 +13,7 @@ const request_semantics = @import("../http/request_semantics.zig");
 const hit_status = @import("../http/hit_status.zig");
 const metadata = @import("../http/caching/metadata.zig");
 const range = @import("../http/caching/range.zig");
+const cache_control = @import("../http/caching/cache_control.zig");
 const reuse = @import("../http/caching/reuse.zig");
 const sharing = @import("../http/caching/sharing.zig");
 const browser_prefetch = @import("prediction/browser_prefetch.zig");
@@ -190,11 +191,21 @@ pub fn checkReuse(loop: *const LoopContext, request: *const Request, object: *Ob
     }
     if (mayHaveGrown(request, object)) return .undecided;
     const expires: u64 = object.expires();
+    if (demandsRefresh(request)) return .undecided;
     if (loop.wall_s < expires) {
         return if (mayForceRevalidation(request, object)) .undecided else .fresh;
     }
     // The window is 0 if the origin forbids stale responses (RFC 5861 section 3).
     return if (loop.wall_s < expires + object.staleWhileRevalidate()) .stale else .undecided;
+}
+
+fn demandsRefresh(request: *const Request) bool {
+    if (!request.has(.cache_control) or request.is_object_api) return false;
+    var values = request.values(.cache_control);
+    while (values.next()) |value| {
+        if (std.mem.find(u8, value, cache_control.refresh_directive) != null) return true;
+    }
+    return false;
 }
 
 /// Whether request directives may force revalidation of a heuristically fresh response.

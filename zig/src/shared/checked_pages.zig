@@ -11,7 +11,8 @@
 //! request therefore waits for neither Python nor another node, as with Varnish's grace. If the
 //! watcher stops, its permission to serve expired pages ends, but the cutoffs remain.
 //!
-//! A site without background checks has an empty list, and only the cutoff for its settings.
+//! Every site, also one without background checks, can have one more cutoff, which applies to all
+//! of its responses on this node (neuro/edge/sites/site_cutoffs.py).
 
 const std = @import("std");
 const sys = @import("../sys.zig");
@@ -77,10 +78,9 @@ const Class = enum {
     /// A page, a feed or other text, but not a stylesheet or a script.
     document,
     file,
-    /// Only the cutoff for the settings does. The file gets a new URL when it changes (RFC 8246).
-    immutable,
-    /// None does, because the file may be too large to fetch again.
-    sliced,
+    /// Only the cutoff for all responses does. The file gets a new URL when it changes (RFC 8246),
+    /// or is cached in slices and may be too large to fetch again.
+    lasting,
 };
 
 /// A response in the cache of this node or of a peer.
@@ -113,13 +113,23 @@ pub const Copy = struct {
         return @max(self.born_s, if (is_plausible) self.request_time_s else 0);
     }
 
+    /// Whether it was fetched before a cutoff on this node's monotonic clock.
+    ///
+    /// Objects have only whole seconds, so the second of the cutoff counts as before it. The
+    /// present second does not, or else no fetch could produce a current copy until it had ended.
+    fn isBefore(self: Copy, cutoff_ms: i64, now: Now) bool {
+        const fetched_s = self.fetchedS(now);
+        return fetched_s < now.wall_ms / std.time.ms_per_s and
+            now.toMonotonicMs(fetched_s) < cutoff_ms;
+    }
+
     /// Mirrors `is_document` in neuro/features/freshness/stored_copies.py.
     fn classify(self: Copy) Class {
         const line = Lines.find(self.header_lines, "content-type");
         const media_type = if (line) |found| found.value else "";
         if (std.ascii.startsWithIgnoreCase(media_type, "text/html")) return .document;
-        if (self.flags & object_layout.flag_no_direct_hit != 0) return .sliced;
-        if (self.isImmutable()) return .immutable;
+        const is_sliced = self.flags & object_layout.flag_no_direct_hit != 0;
+        if (is_sliced or self.isImmutable()) return .lasting;
         for ([_][]const u8{ "text/css", "text/javascript", "image/" }) |start| {
             if (std.ascii.startsWithIgnoreCase(media_type, start)) return .file;
         }
@@ -206,9 +216,8 @@ pub const Update = struct {
     /// The present time on the clock of `list`.
     sent_ms: u56,
     list: List,
-    /// `NodeCutoffs` in neuro/engine/checked_pages.py documents these two.
+    /// Older copies of all pages are outdated, so they no longer need any removed file.
     site_wide_cutoff_ms: u56,
-    settings_cutoff_ms: u56,
     /// An array of `Page`, in any order.
     pages: []const u8,
 };
@@ -225,7 +234,6 @@ const Removal = struct {
 const Site = struct {
     list: List,
     site_wide_cutoff_ms: i64,
-    settings_cutoff_ms: i64,
     /// Sorted by `key_hash`.
     pages: []const Page,
     /// The watcher's clock minus this node's.
@@ -238,23 +246,18 @@ const Site = struct {
         return self.pages[index orelse return null];
     }
 
-    /// Whether a copy was fetched before a cutoff. Objects have only whole seconds, so the second
-    /// of the cutoff counts as before it. The present second does not, or else no fetch could
-    /// produce a current copy until that second had ended.
+    /// Whether a copy was fetched before a cutoff on the watcher's clock, where 0 means none.
     fn isBeforeCutoff(self: *const Site, copy: Copy, cutoff_ms: i64, now: Now) bool {
-        const fetched_s = copy.fetchedS(now);
-        return fetched_s < now.wall_ms / std.time.ms_per_s and
-            @max(0, now.toMonotonicMs(fetched_s) + self.offset_ms) < cutoff_ms;
+        return cutoff_ms != 0 and copy.isBefore(cutoff_ms -| self.offset_ms, now);
     }
 
     fn isOutdated(self: *const Site, copy: Copy, class: Class, key_hash: u64, now: Now) bool {
         const cutoff_ms = switch (class) {
             .document => self.findDocumentCutoffMs(copy, key_hash),
             .file => self.list.files_cutoff_ms,
-            .immutable => 0,
-            .sliced => return false,
+            .lasting => return false,
         };
-        return self.isBeforeCutoff(copy, @max(cutoff_ms, self.settings_cutoff_ms), now);
+        return self.isBeforeCutoff(copy, cutoff_ms, now);
     }
 
     fn findDocumentCutoffMs(self: *const Site, copy: Copy, key_hash: u64) i64 {
@@ -304,6 +307,8 @@ const Summary = struct {
 pub const CheckedPages = struct {
     mutex: Mutex = .{},
     sites: std.AutoArrayHashMapUnmanaged(u32, Site) = .empty,
+    /// Each site's cutoff for all responses, on this node's monotonic clock.
+    site_cutoffs_ms: std.AutoArrayHashMapUnmanaged(u32, i64) = .empty,
     /// A hit needs no lock if its object is newer than all cutoffs in its site's summary.
     summaries: [summary_count]Summary = @splat(.{}),
     /// Nor does it if the object was found current under the present list, as most checked pages
@@ -317,6 +322,7 @@ pub const CheckedPages = struct {
     pub fn deinit(self: *CheckedPages) void {
         for (self.sites.values()) |site| allocator.free(site.pages);
         self.sites.deinit(allocator);
+        self.site_cutoffs_ms.deinit(allocator);
     }
 
     /// Replace the list of a site. An error removes it.
@@ -325,7 +331,6 @@ pub const CheckedPages = struct {
         var site = try createSite(update, now_ms);
         errdefer allocator.free(site.pages);
         var latest_ms: i64 = @max(site.list.pages_cutoff_ms, site.list.files_cutoff_ms);
-        latest_ms = @max(latest_ms, site.settings_cutoff_ms);
         for (site.pages) |page| latest_ms = @max(latest_ms, page.cutoff_ms);
         self.mutex.lock();
         defer self.mutex.unlock();
@@ -335,8 +340,24 @@ pub const CheckedPages = struct {
             allocator.free(entry.value_ptr.pages);
         }
         entry.value_ptr.* = site;
+        self.summarize(site_id, latest_ms -| site.offset_ms);
+    }
+
+    /// Replace or remove a site's cutoff for all responses. It is negative if it precedes the boot.
+    pub fn setSiteCutoff(self: *CheckedPages, site_id: u32, cutoff_ms: ?i64) !void {
+        self.mutex.lock();
+        defer self.mutex.unlock();
+        if (cutoff_ms) |time_ms| {
+            try self.site_cutoffs_ms.put(allocator, site_id, time_ms);
+            self.summarize(site_id, time_ms);
+        } else {
+            _ = self.site_cutoffs_ms.swapRemove(site_id);
+        }
+    }
+
+    fn summarize(self: *CheckedPages, site_id: u32, latest_cutoff_ms: i64) void {
         const summary = &self.summaries[site_id % summary_count];
-        _ = summary.cutoff_ms.fetchMax(latest_ms -| site.offset_ms, .monotonic);
+        _ = summary.cutoff_ms.fetchMax(latest_cutoff_ms, .monotonic);
         _ = summary.version.fetchAdd(1, .release);
     }
 
@@ -377,6 +398,9 @@ pub const CheckedPages = struct {
         const key_hash = if (class == .document) hashKey(purge.primaryOf(copy.key)) else 0;
         self.mutex.lock();
         defer self.mutex.unlock();
+        if (self.site_cutoffs_ms.get(copy.site_id)) |cutoff_ms| {
+            if (copy.isBefore(cutoff_ms, now)) return true;
+        }
         const site = self.sites.getPtr(copy.site_id) orelse return false;
         return site.isOutdated(copy, class, key_hash, now);
     }
@@ -474,7 +498,6 @@ fn createSite(update: Update, now_ms: u64) encoding.Error!Site {
     return .{
         .list = update.list,
         .site_wide_cutoff_ms = update.site_wide_cutoff_ms,
-        .settings_cutoff_ms = update.settings_cutoff_ms,
         .pages = pages,
         .offset_ms = offset_ms,
     };
@@ -539,7 +562,6 @@ test "a copy is outdated if its last origin request precedes the cutoff" {
     const site = Site{
         .list = undefined,
         .site_wide_cutoff_ms = 0,
-        .settings_cutoff_ms = 0,
         .pages = &.{},
         .offset_ms = 0,
     };

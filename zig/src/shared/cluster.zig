@@ -194,6 +194,7 @@ pub const State = struct {
     /// hashes of the URLs that have been reported for it. See fetch/peers/invalidations.zig.
     invalidation_batch: Atomic(u64) = .init(0),
     recent_invalidations: [1024]Atomic(u64) = @splat(.init(0)),
+    write_markers: WriteMarkers = .{},
     /// The most by which the times of a copy were too late, because a peer's clock was ahead.
     clock_lead_s: Atomic(u32) = .init(0),
     previous_owners: PreviousOwners = .{},
@@ -206,6 +207,25 @@ pub const State = struct {
 
     pub fn count(self: *State, counter: Counter, amount: u64) void {
         _ = self.counters.getPtr(counter).fetchAdd(amount, .monotonic);
+    }
+};
+
+/// The sites for which the cluster knows that this node may have pending invalidations
+/// (neuro/features/purge/write_markers.py). A site that loses its slot costs a query. Thread-safe.
+const WriteMarkers = struct {
+    const Slot = packed struct(u64) { site_id: u32 = 0, until_s: u32 = 0 };
+
+    slots: [4096]Atomic(Slot) = @splat(.init(.{})),
+
+    pub fn set(self: *WriteMarkers, site_id: u32, duration_s: u16, now_ms: u64) void {
+        const until_s = if (duration_s == 0) 0 else now_ms / std.time.ms_per_s + duration_s;
+        const slot = Slot{ .site_id = site_id, .until_s = @intCast(until_s) };
+        self.slots[site_id % self.slots.len].store(slot, .seq_cst);
+    }
+
+    pub fn has(self: *const WriteMarkers, site_id: u32, now_ms: u64) bool {
+        const slot = self.slots[site_id % self.slots.len].load(.seq_cst);
+        return slot.site_id == site_id and now_ms / std.time.ms_per_s < slot.until_s;
     }
 };
 

@@ -34,6 +34,8 @@ const ThreadPool = @import("thread_pool.zig").ThreadPool;
 
 pub const Shared = struct {
     options: abi_types.Options,
+    /// The monotonic time at which the engine was created.
+    started_us: u64 = 0,
     saturation: Saturation = .{},
     events: Queue,
     rate_limits: *RateLimitBuckets,

@@ -607,7 +607,6 @@ class SitePlan:
                 # If the table is partial, most pages outside it are in the sitemap too. No sweep
                 # could fetch them all again, so they are not made outdated.
                 pages_s=-inf if self.pages.is_partial else now_s,
-                # A restart alone is no reason to revalidate all files.
                 files_s=now_s if self._is_change_open else -inf,
             )
         )
@@ -825,7 +824,8 @@ class SitePlan:
         if sweep.cause == Cause.RECURRING:
             self._unconfirmed_sweep = sweep
             return
-        self._advance_cutoffs(now_s)
+        if self._is_change_open:  # A restart alone is no reason to make visitors wait.
+            self._advance_cutoffs(now_s)
         if sweep.cause != Cause.SITEMAP and not sweep.is_repeat:
             self.needs_complete_sitemap = True
         if self._obstacle_due_s < inf:

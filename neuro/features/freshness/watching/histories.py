@@ -5,24 +5,27 @@ The node that schedules a site's background checks sends this to all nodes of it
 pass it on to its successor. It thus survives a failover without consensus. A file lets it survive a
 restart too: the cache outlives the process, and its outdated copies would otherwise count as
 current again.
+
+The file states whether it is complete, which it is only after an orderly stop. Otherwise, the last
+edits may be missing from it, so the cutoffs of the sites with checks advance to the next start.
 """
 
 from __future__ import annotations
 
 import asyncio
-import logging
+import contextlib
 from dataclasses import dataclass
 from functools import partial
 from math import inf
 from time import monotonic
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 import msgpack
 
-from neuro.cluster.coordination.call_codec import MessageInvalid, make_reader
+from neuro.cluster.coordination.call_codec import make_reader
+from neuro.config.data_files import SITE_CHANGES
 from neuro.features.freshness.messages import CHANGES_MAX, FoundChange, History
 from neuro.features.freshness.rules.cutoffs import Cutoffs
-from neuro.util.atomic_files import replace_file
 from neuro.util.service import Service, run_tasks
 from neuro.util.tasks import finish_in_thread
 
@@ -32,17 +35,16 @@ if TYPE_CHECKING:
 
     from neuro.util.clock import Clock
 
-_log = logging.getLogger("neuro.edge")
-
-FILE_NAME: Final = "site-changes"
-FORMAT: Final = "neurocache-site-changes-1"
-FILE_BYTES_MAX: Final = 128 << 20
 SAVE_GAP_S: Final = 1.0
 """The least time between two writes of the file that records the sites' past edits."""
-_FILE_TYPE: Final = tuple[str, float, dict[str, History]]
-"""The content of the file that records the sites' past edits: the name of its format, the Unix time
-of the write, and each site's record by site name.
-"""
+
+
+class _File(NamedTuple):
+    tag: str
+    saved_at: float
+    """The Unix time of the write."""
+    sites: dict[str, History]
+    is_complete: bool
 
 
 @dataclass(frozen=True, slots=True)
@@ -93,18 +95,20 @@ class Histories(Service):
     in `directory`. If that is None, nothing is saved.
     """
 
-    def __init__(self, directory: Path | None, clock: Clock) -> None:
-        self._path = None if directory is None else directory / FILE_NAME
+    def __init__(self, directory: Path | None, clock: Clock, *, has_restored_cache: bool) -> None:
+        self._path = None if directory is None else directory / SITE_CHANGES.pattern
         self._clock = clock
         self._is_unsaved = asyncio.Event()
         self._saving = asyncio.Lock()
-        self.by_site = {} if self._path is None else self._load(self._path)
+        self.by_site: dict[str, SiteHistory] = {}
+        is_complete = self._path is None or self._load(self._path)
+        self._lost_until_s = monotonic() if has_restored_cache and not is_complete else None
 
     async def _lifespan(self) -> AsyncIterator[None]:
+        await self._save()  # From now on, the file is incomplete.
         async with run_tasks(self._save_changes):
             yield
-        if self._is_unsaved.is_set():
-            await self._save()
+        await self._save(is_complete=self._lost_until_s is None)
 
     def get(self, title: str) -> SiteHistory:
         """Return the record of a site's past edits, which is empty if none is known."""
@@ -120,8 +124,16 @@ class Histories(Service):
             title, SiteHistory(own.cutoffs.merge(other.cutoffs), other.base or own.base, changes)
         )
 
-    def retain_sites(self, titles: Container[str]) -> None:
-        """Drop the records of past edits of all sites except those named in `titles`."""
+    def retain_sites(self, titles: Container[str], checked_titles: Iterable[str]) -> None:
+        """Drop the records of past edits of all sites except those named in `titles`.
+
+        If edits from before the start may be missing, the first call also advances the cutoffs of
+        the sites with background checks, `checked_titles`.
+        """
+        if (lost_s := self._lost_until_s) is not None:
+            self._lost_until_s = None
+            for title in checked_titles:
+                self.merge(title, SiteHistory(Cutoffs(pages_s=lost_s, files_s=lost_s)))
         for title in [title for title in self.by_site if title not in titles]:
             del self.by_site[title]
             self._is_unsaved.set()
@@ -143,20 +155,14 @@ class Histories(Service):
 
     # ------------------------------------------------------------------ the file
 
-    def _load(self, path: Path) -> dict[str, SiteHistory]:
-        try:
-            with path.open("rb") as file:
-                content = msgpack.unpackb(file.read(FILE_BYTES_MAX))
-            name, saved_at, sites = make_reader(_FILE_TYPE)(content)
-            if name != FORMAT:
-                raise ValueError(f"expected the format `{FORMAT}`")
-        except FileNotFoundError:
-            return {}
-        except (OSError, ValueError, MessageInvalid) as error:
-            _log.warning("saved site changes ignored", extra={"reason": str(error)})
-            return {}
-        saved_s = monotonic() - max(0.0, self._clock.wall_ms() / 1_000 - saved_at)
-        return {title: SiteHistory.from_message(each, saved_s) for title, each in sites.items()}
+    def _load(self, path: Path) -> bool:
+        """Read the file, and return whether it is complete."""
+        if (file := SITE_CHANGES.load(path, _decode, {1: _decode_version_1})) is None:
+            return False
+        saved_s = monotonic() - max(0.0, self._clock.wall_ms() / 1_000 - file.saved_at)
+        for title, history in file.sites.items():
+            self.by_site[title] = SiteHistory.from_message(history, saved_s)
+        return file.is_complete
 
     async def _save_changes(self) -> None:
         while True:
@@ -164,7 +170,7 @@ class Histories(Service):
             await self._save()
             await asyncio.sleep(SAVE_GAP_S)
 
-    async def _save(self) -> None:
+    async def _save(self, *, is_complete: bool = False) -> None:
         """Replace the file that records the sites' past edits. A failure is logged, and the write
         is tried again later.
         """
@@ -173,10 +179,30 @@ class Histories(Service):
             return
         now_s = monotonic()
         sites = {title: each.to_message(now_s) for title, each in self.by_site.items()}
-        content = msgpack.packb((FORMAT, self._clock.wall_ms() / 1_000, sites))
-        try:
-            async with self._saving:
-                await finish_in_thread(partial(replace_file, self._path, content))
-        except OSError as error:
-            _log.warning("site changes not saved", extra={"reason": str(error)})
-            self._is_unsaved.set()
+        file = _File(SITE_CHANGES.tag, self._clock.wall_ms() / 1_000, sites, is_complete)
+        async with self._saving:
+            if not await finish_in_thread(partial(_replace, self._path, msgpack.packb(file))):
+                self._is_unsaved.set()
+
+
+def _replace(path: Path, content: bytes) -> bool:
+    """Write the file, and return whether that has worked. If not, delete the old one, which may
+    claim to be complete.
+    """
+    if SITE_CHANGES.save(path, content):
+        return True
+    with contextlib.suppress(OSError):
+        path.unlink()
+    return False
+
+
+def _decode(content: bytes) -> _File:
+    file: _File = make_reader(_File)(msgpack.unpackb(content))
+    return file
+
+
+def _decode_version_1(content: bytes) -> _File:
+    tag, saved_at, sites = make_reader(tuple[str, float, dict[str, History]])(
+        msgpack.unpackb(content)
+    )
+    return _File(tag, saved_at, sites, is_complete=True)

@@ -22,7 +22,7 @@ from neuro.features.freshness.watching.checker import describe_fetch
 from neuro.util.key_parts import split_key
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
+    from collections.abc import Callable, Mapping
 
     from neuro.edge.service import EdgeService
     from neuro.edge.sites.site import Site
@@ -48,15 +48,17 @@ class Observer:
         node: int,
         watched: Mapping[str, Site],
         relay: Relay,
+        report_hint: Callable[[str], None],
     ) -> None:
         """Subscribe to this node's access records and to the engine's reports of saves and opened
-        pages. `watched` has the sites with background checks, by name.
+        pages. `watched` has the sites with background checks, by name. `report_hint` gets the name
+        of each site that a save may have changed.
         """
         self._edge = edge
         self._slab = edge.store.slab
         self._node = node
         self._watched = watched
-        self._relay = relay
+        self._report_hint = report_hint
         self._report = relay.report
         self._by_domain: dict[str, list[str]] = {}
         self._view_work = edge.access.add_budget(WorkBudget("checked_pages"))
@@ -144,7 +146,7 @@ class Observer:
 
     def _record_hint(self, query: Query[None]) -> None:
         for title in self.list_related(query.request.authority):
-            self._relay.report_hint(title)
+            self._report_hint(title)
 
     def _record_removed_file(self, query: Query[None]) -> None:
         key = query.request.key

@@ -12,7 +12,7 @@ from math import inf
 from time import monotonic
 from typing import TYPE_CHECKING, Final
 
-from neuro.engine.checked_pages import CheckedList, NodeCutoffs, to_ms
+from neuro.engine.checked_pages import CheckedList, to_ms
 from neuro.util.token_bucket import TokenBucket
 
 if TYPE_CHECKING:
@@ -56,7 +56,6 @@ class _Served:
     It converts the list's times between the two.
     """
     files_cutoff_s: float = -inf
-    settings_cutoff_s: float = -inf
     revalidations: TokenBucket = field(
         default_factory=lambda: TokenBucket(REVALIDATIONS_PER_S, debt_s_max=DEBT_S_MAX)
     )
@@ -104,18 +103,8 @@ class Lists:
         )
         served.site_id = self._get_sites().find_id(title)
         if served.site_id:  # Without the cluster's configuration, the site does not exist yet.
-            own = NodeCutoffs(
-                site_wide_ms=to_ms(cutoffs.site_wide_s + lead_s),
-                settings_ms=to_ms(served.settings_cutoff_s + lead_s),
-            )
-            self._engine.set_list(served.site_id, checked, to_ms(monotonic() + lead_s), own)
-
-    def set_settings_cutoff(self, title: str, cutoff_s: float) -> None:
-        """Mark a site's copies on this node as outdated if they were fetched before its settings
-        changed, at the monotonic time `cutoff_s`.
-        """
-        self._served.setdefault(title, _Served()).settings_cutoff_s = cutoff_s
-        self.update(title)
+            site_wide_ms = to_ms(cutoffs.site_wide_s + lead_s)
+            self._engine.set_list(served.site_id, checked, to_ms(monotonic() + lead_s), site_wide_ms)
 
     def retain_sites(self, watched: Mapping[str, Site]) -> None:
         """Apply a new configuration: discard the lists of background-checked pages of sites that

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import asyncio
 from functools import partial
-from math import inf
+from math import floor, inf
 from time import monotonic
 from typing import TYPE_CHECKING, Final, Protocol
 
@@ -18,6 +18,7 @@ from neuro.engine.background_tasks import BackgroundTasks
 from neuro.engine.cache.change_rates import CachedCopy
 from neuro.engine.cache.purge_rule import INVALIDATION_ACTOR, SelectorKind, find_exempt_node
 from neuro.features.freshness.messages import Gap, Hint, Outcome
+from neuro.features.freshness.rules.cutoffs import Cutoffs
 from neuro.features.freshness.rules.pages import PageAllowance
 from neuro.features.freshness.stored_copies import hash_tags, is_document, remove_other_copies
 from neuro.features.freshness.watching.checker import Checker
@@ -85,6 +86,9 @@ class Purges(Protocol):
         version.
         """
 
+    def report_loss(self, authority: bytes, cause: str) -> None:
+        """Have all nodes revalidate the site of a host, because an edit may go unnoticed."""
+
 
 class Watchers(Service):
     """The service that runs this node's part of the background checks for changed pages. It
@@ -111,12 +115,13 @@ class Watchers(Service):
         """
         self.by_site: dict[str, SiteWatcher] = {}
         self.relay = Relay(edge.peers, self, node)
-        self.observer = Observer(edge, node, self.sites, self.relay)
+        self.observer = Observer(edge, node, self.sites, self.relay, self._record_hint)
         self._edge = edge
         self._node = node
         self._purges = purges
         self._comparer = comparer
-        self.histories = Histories(edge.data_dir, edge.clock)
+        has_restored_cache = edge.store.restore_status().previous != "none"
+        self.histories = Histories(edge.data_dir, edge.clock, has_restored_cache=has_restored_cache)
         self.lists = Lists(checked, edge.get_sites, self.histories)
         self._publications = Publications(edge, checked, self._find_publication)
         self._checker = Checker(edge, fetcher, node)
@@ -139,6 +144,7 @@ class Watchers(Service):
         self._tasks = BackgroundTasks()
         self._purged: list[Selector] = []
         self._html_count_max = 0
+        self._has_exited = False
         self.request_count = 0
         """The number of background checks of pages that this node has sent to origins, for itself
         or for other nodes.
@@ -154,6 +160,7 @@ class Watchers(Service):
                 run_tasks(self._follow_peers, self._save_periodically),
             ):
                 yield
+                self._has_exited = True
             tasks = [task for title in [*self.by_site] for task in self._stop(title)]
             await cancel_tasks(*tasks)
         await self.save()
@@ -183,7 +190,9 @@ class Watchers(Service):
         self.observer.index_sites()
         self._checker.header_changes.retain_sites(self._edge.sites.titles)
         if not self._edge.settings.lacks_revision:  # Otherwise, the sites are not known yet.
-            self.histories.retain_sites(self._edge.sites.titles)
+            sites = self._edge.settings.sites
+            checked_titles = (each.title for each in sites if each.rules and each.rules.has_checks)
+            self.histories.retain_sites(self._edge.sites.titles, checked_titles)
         self.lists.retain_sites(self.sites)
         self._publications.retain_sites(self.sites)
 
@@ -287,6 +296,16 @@ class Watchers(Service):
         return watcher.close()
 
     # -------------------------------------------------------------- messages
+
+    def _record_hint(self, title: str) -> None:
+        """Report a save that has passed this node to the site's watcher."""
+        if self._has_exited:  # The request has outlasted a restart.
+            hosts = self.sites[title].rules.hosts
+            self._purges.report_loss(hosts[0].encode() if hosts else b"", "a save during a restart")
+            return
+        # If the watcher fails before it has acted, its successor gets the save with this history.
+        self.histories.merge(title, SiteHistory(Cutoffs(changed_s=floor(monotonic()))))
+        self.relay.report_hint(title)
 
     def apply(self, title: str, event: Event) -> None:
         """Handle a report about a site, such as a save or a page view, and pass it to the scheduler

@@ -1,8 +1,8 @@
 //! Runs the stage `invalidating` of a miss. After a write request such as a POST, the cached
 //! responses that it has changed are removed (storing/invalidation.zig). The client's response is
 //! held back until that removal is on disk, so that the client never sees the old content again.
-//! Meanwhile, Python purges the paths that the origin lists in X-Cache-Invalidate
-//! (neuro/features/purge).
+//! Meanwhile, Python purges the paths that the origin lists in X-Cache-Invalidate, and ensures that
+//! the invalidation reaches the other nodes and the next process (neuro/features/purge).
 
 const caching_invalidation = @import("../../http/caching/invalidation.zig");
 const classification = @import("../../http/classification.zig");
@@ -19,8 +19,8 @@ const Miss = @import("../miss.zig").Miss;
 const Scratch = @import("../../http/scratch.zig").Scratch;
 const Stage = @import("../stage.zig").Stage;
 
-/// How long a response waits for Python to purge the paths in its X-Cache-Invalidate header. This
-/// is longer than a purge takes to fail in a cluster without a quorum.
+/// How long a response waits for Python to purge the paths in its X-Cache-Invalidate header, or to
+/// pass on its invalidations. This is longer than either takes to fail without a quorum.
 const purge_timeout_ms = 8000;
 
 /// Remove the cached responses that a write request has changed, such as that of a POST's own URL.
@@ -43,6 +43,7 @@ pub fn begin(miss: *Miss, scratch: *Scratch, response: Headers) Error!void {
     try peers_invalidations.record(input, fetch, scratch, found, current_etag);
     const remaining = try invalidation.apply(input, scratch, found, current_etag);
     try purgeAnnouncedPaths(miss, scratch, response);
+    if (miss.query == null and found.uris.len > 0 and !found.is_redirected) try awaitMarker(miss);
     const flush = remaining orelse return;
     const task = try miss.loop().memory.allocator().create(Task);
     task.* = .{ .miss = miss, .flush = flush };
@@ -57,8 +58,22 @@ fn purgeAnnouncedPaths(miss: *Miss, scratch: *Scratch, response: Headers) Error!
     if (!classification.isNonError(miss.fetch.?.reading.head.status)) return;
     const paths = try response.combined(scratch, "x-cache-invalidate") orelse return;
     if (paths.len == 0) return;
-    if (!python.admit(input, &message_budgets.announcedPaths(input.owner()))) return;
-    try miss.sendQuery(.{ .announced_paths = paths }, purge_timeout_ms, onReply);
+    if (!python.isResponsive(input) or
+        !python.admit(input, &message_budgets.announcedPaths(input.owner())))
+    {
+        return peers_invalidations.reportIncomplete(input, .rate_limit);
+    }
+    try miss.sendQuery(.{ .announced_paths = paths }, purge_timeout_ms, onPathsPurged);
+}
+
+fn onPathsPurged(miss: *Miss, _: *Scratch, _: ?[]const u8) Error!void {
+    try awaitMarker(miss);
+    if (miss.query == null) miss.setTimer(0);
+}
+
+fn awaitMarker(miss: *Miss) Error!void {
+    if (!peers_invalidations.needsMarker(&miss.input)) return;
+    try miss.sendQuery(.write_completed, purge_timeout_ms, onReply);
 }
 
 /// Whether the response to a write request is held back until the cached responses that it has

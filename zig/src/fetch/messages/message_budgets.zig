@@ -5,6 +5,7 @@
 //! neuro/engine/work_budget.py limits the work on access records.
 
 const std = @import("std");
+const IncompleteCause = @import("topics.zig").IncompleteCause;
 const Limit = @import("../../rules/rate_limit.zig").Limit;
 
 /// The rates up to which the engine sends Python each non-urgent notification or query at once.
@@ -89,6 +90,14 @@ pub fn openedPages(site_id: u64) [3]Limit {
 pub fn announcedPaths(site_id: u64) [2]Limit {
     var limits = comptime fair("announced paths", 200, 400);
     for (&limits) |*limit| limit.id ^= site_id;
+    return limits;
+}
+
+/// Return the rate limit on `invalidation_incomplete` messages. Python takes each one for all of
+/// the site's writes in the following second, so none is lost.
+pub fn incompleteInvalidations(site_id: u64, cause: IncompleteCause) [1]Limit {
+    var limits = comptime perNode("incomplete invalidations", 1, 1);
+    limits[0].id ^= site_id << 8 | @backingInt(cause);
     return limits;
 }
 

@@ -48,8 +48,10 @@ pub const Message = union(enum) {
 
     /// A write request has invalidated this URL, which the other nodes must purge too.
     invalidate: []const u8,
-    /// The rate limit has kept an invalidation from reaching the other nodes.
-    invalidation_skipped,
+    /// A write request has changed responses of its site that `invalidate` does not name.
+    invalidation_incomplete: IncompleteCause,
+    /// Query: reply once the invalidations of a write request cannot be lost with this process.
+    write_completed,
     /// An invalidation could not be written to disk, for this reason.
     invalidation_failed: []const u8,
     /// Query: purge the paths in this value of the response's X-Cache-Invalidate header.
@@ -203,6 +205,10 @@ pub const PeerResponse = struct {
 
 /// A request to another node of the cluster that has failed, and the error.
 pub const PeerFailure = struct { node: NodeId, detail: []const u8 };
+
+/// Why the URLs that a write request has changed are not reported: there are too many, or the
+/// response names cache groups.
+pub const IncompleteCause = enum { rate_limit, cache_groups };
 
 // ---------------------------------------------------------------- freshness and prediction
 

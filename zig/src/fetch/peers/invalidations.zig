@@ -1,15 +1,19 @@
 //! Reports the URLs that write requests such as POST have changed to
-//! neuro/features/purge/cluster_invalidation.py, which purges them on all nodes.
+//! neuro/features/purge/cluster_invalidation.py, which purges them on all nodes. During a restart,
+//! it passes them to the next process.
 //!
 //! Any client can send such requests, so the reports are rate limited. The limit bounds Python's
 //! work, and the share of the cluster's purge history that they take. If a URL is not reported,
-//! other nodes keep their copies, but writes.zig keeps this node from fetching those.
+//! Python advances the cutoff of its site instead. Until then, writes.zig keeps this node from
+//! fetching the old copies of other nodes.
 
 const std = @import("std");
 const rate_limit = @import("../../rules/rate_limit.zig");
+const message_budgets = @import("../messages/message_budgets.zig");
 const python = @import("../messages/python.zig");
 const cache_groups = @import("../storing/cache_groups.zig");
 const caching_invalidation = @import("../../http/caching/invalidation.zig");
+const topics = @import("../messages/topics.zig");
 const writes = @import("writes.zig");
 const Address = @import("../../net/remote_address.zig").Address;
 const Fetch = @import("../../upstream/fetch.zig").Fetch;
@@ -22,12 +26,6 @@ const limiter_id = std.hash.Wyhash.hash(0, "invalidations");
 /// In the rate limits on cluster-wide invalidations, a URL counts once more for each multiple of
 /// this length. A URL of 600 bytes thus counts as 3.
 const url_bytes = 256;
-const warning_limit = rate_limit.Limit{
-    .id = 0,
-    .interval_ns = std.time.ns_per_min,
-    .burst = 1,
-    .is_per_client = false,
-};
 
 const Budget = struct {
     id: u64,
@@ -74,6 +72,23 @@ pub fn record(
         var temporary = scratch.*;
         writes.record(input, fetch, try cache_groups.qualify(input, &temporary, name), null);
     }
+    if (found.groups.len > 0) reportIncomplete(input, .cache_groups);
+}
+
+/// Whether the response to a write request must wait for Python, because the end of this process
+/// could lose the reported invalidations without anyone noticing.
+pub fn needsMarker(input: *const Input) bool {
+    const state = &input.loop().shared.cluster;
+    if (state.invalidation_batch.load(.seq_cst) == 0 or input.isForPeer()) return false;
+    return !state.write_markers.has(input.owner(), input.loop().now_ms);
+}
+
+/// Report that a write request has changed more than the reported URLs.
+pub fn reportIncomplete(input: *const Input, cause: topics.IncompleteCause) void {
+    if (input.isForPeer()) return;
+    if (python.admit(input, &message_budgets.incompleteInvalidations(input.owner(), cause))) {
+        python.notifyAlways(input, .{ .invalidation_incomplete = cause });
+    }
 }
 
 /// Report a changed URL to Python for a purge on all nodes, unless it is already in the next batch
@@ -101,7 +116,7 @@ fn report(input: *const Input, url: []const u8, was_cached: bool) void {
         if (python.send(input, 0, .{ .invalidate = url })) {
             recent.store(hash +% batch, .seq_cst);
         }
-    } else if (limiter.take(&.{warning_limit}) == 0) {
-        python.notify(input, .immediate, .invalidation_skipped);
+    } else {
+        reportIncomplete(input, .rate_limit);
     }
 }

@@ -13,6 +13,7 @@
 
 const std = @import("std");
 const abi_types = @import("../../shared/abi_types.zig");
+const cache_control = @import("../../http/caching/cache_control.zig");
 const cluster = @import("../../shared/cluster.zig");
 const http_headers = @import("../../http/headers.zig");
 const hop_by_hop = @import("../../http/hop_by_hop.zig");
@@ -136,6 +137,8 @@ pub fn mayUsePeers(input: *const Input) bool {
     if (loop.cluster.peers.len == 0) return false;
     // The sender may have missed a purge, and a third node's copy could be older than that.
     if (input.from_peer.round_began_s != 0) return false;
+    // The client is a node that accepts only what the origin has just confirmed.
+    if (cache_control.demandsRefresh(input.request.message.headers)) return false;
     // After forward authentication, a peer would not send the user's identity to the origin, and
     // might store the response.
     if (input.snapshot.decision.isForOneUser()) return false;

@@ -5,7 +5,7 @@
 //! next GET must not fetch the old copy from node 2. To prevent that without an extra message, node
 //! 1 records the time of the write. Each later peer request for the URL states how long ago that
 //! was. A peer with an older copy declines a lookup. For any other operation, it invalidates the
-//! URL too and fetches it again.
+//! URL too and fetches it again. drivers/shielding.zig compares a shield's copies with these times.
 
 const std = @import("std");
 const entity_tag = @import("../../http/caching/entity_tag.zig");
@@ -42,7 +42,6 @@ pub const State = struct {
 /// `name`. This node then does not accept older copies from its peers. `etag` is the URL's ETag
 /// after the write, if the origin has stated it.
 pub fn record(input: *const Input, fetch: *const Fetch, name: []const u8, etag: ?[]const u8) void {
-    if (input.loop().cluster.own == 0) return;
     const write = Write{ .time_s = nowS(input), .etag_hash = hashEtag(name, etag orelse "") };
     input.loop().shared.cluster.writes.record(
         columnsOf(input, name),
@@ -67,6 +66,11 @@ pub fn describe(self: *State, input: *const Input, header: *peer_protocol.Reques
     if (write.time_s != 0) {
         header.write_age_s, header.etag_hash = .{ nowS(input) -| write.time_s, write.etag_hash };
     }
+}
+
+/// Whether a write request may have changed the URL or cache group `name` after a monotonic time.
+pub fn isWrittenSince(input: *const Input, name: []const u8, time_us: u64) bool {
+    return find(input, name).time_s >= toSeconds(time_us);
 }
 
 /// Whether the URL was changed by a write request, such as a POST, within the last `margin_s`

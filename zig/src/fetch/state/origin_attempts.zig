@@ -14,6 +14,8 @@ pub const OriginRequest = struct {
         authenticates_connection: bool = false,
     } = .{},
     attempts: ?origin_set.Attempts = null,
+    /// How the site's shields are used. Each old copy from a shield moves this on by one step.
+    shield_use: enum { lookup, refresh, last_resort } = .lookup,
     /// The origin server to which the request was last sent, among those that the site has.
     member: *const origin_set.Member = undefined,
 };

@@ -21,6 +21,16 @@ pub const grace_header = "neurocache-grace";
 /// The device token in Surrogate-Capability, at which an origin can target a directive.
 const device_token = "neurocache";
 
+/// The request directive with which a node makes its shield revalidate a response. Unlike
+/// `no-cache`, it applies by default, because browsers and crawlers do not send it. It gives a
+/// client no more than If-Match does, which always reaches the origin.
+pub const refresh_directive = "neurocache-refresh";
+
+/// Whether a request has `refresh_directive`.
+pub fn demandsRefresh(request: Headers) bool {
+    return request.hasMember("cache-control", refresh_directive);
+}
+
 /// The directives that the cache acts on. Others are ignored (RFC 9111 section 5.2.3).
 pub const Name = enum {
     max_age,

@@ -47,6 +47,7 @@ pub fn decide(
     const age_s = @max(0, now_s - stored.born_s);
     const stale_s = now_s - stored.expires_s;
 
+    if (cache_control.demandsRefresh(request)) return .deny(.request_no_cache);
     // Section 5.2.1. A client can always force revalidation of a heuristic lifetime, which apt and
     // a browser's reload rely on.
     const is_heuristic = isHeuristic(stored.provenance);

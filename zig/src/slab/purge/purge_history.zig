@@ -5,11 +5,15 @@
 //! recorded here before it removes anything. A response is therefore either removed or never
 //! stored.
 //!
+//! A purge's number is at least its monotonic time in microseconds. Such a time can therefore take
+//! the place of a number, to test a copy that another cache has fetched.
+//!
 //! The history is a lock-free Bloom filter whose cells hold sequence numbers instead of bits, so
 //! old purges need not be removed. It has no false negatives. A false positive costs one more
 //! fetch; its probability is 0.2% per key or tag if 1,000 URLs are purged during the fetch.
 
 const std = @import("std");
+const sys = @import("../../sys.zig");
 const purge = @import("purge.zig");
 const Object = @import("../../arena/object_layout.zig").Object;
 const Sequence = std.atomic.Value(u64);
@@ -41,6 +45,7 @@ pub const PurgeHistory = struct {
     cells: [1 << @bitSizeOf(CellIndex)]Sequence = @splat(.init(0)),
 
     pub fn record(self: *PurgeHistory, slab: *const Slab, selectors: Selectors) void {
+        _ = self.sequence.fetchMax(sys.monotonicMicroseconds(), .seq_cst);
         const number = self.sequence.fetchAdd(1, .seq_cst) + 1;
         for (selectors.keys) |key| self.add(slab, .key, key, number);
         for (selectors.tags) |tag| self.add(slab, .tag, tag, number);
@@ -66,7 +71,7 @@ pub const PurgeHistory = struct {
         key: []const u8,
         since: u64,
     ) bool {
-        if (self.sequence.load(.seq_cst) == since) return false;
+        if (self.sequence.load(.seq_cst) <= since) return false;
         for (0..@min(key.len, prefix_bytes_max) + 1) |length| {
             if (self.prefix_lengths[length].load(.seq_cst) > since and
                 self.contains(slab, .prefix, key[0..length], since))
