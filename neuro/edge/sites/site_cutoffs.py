@@ -175,7 +175,9 @@ class SiteCutoffs:
 
 def _replace(path: Path, records: dict[str, _Record] | None) -> dict[str, _Record] | None:
     """Write the records and return them. Without them, or after an error, delete the file."""
-    if records is not None and SITE_SETTINGS.save(path, msgpack.packb((SITE_SETTINGS.tag, records))):
+    if records is not None and SITE_SETTINGS.save(
+        path, msgpack.packb((SITE_SETTINGS.tag, records))
+    ):
         return records
     with contextlib.suppress(OSError):
         path.unlink()

@@ -142,7 +142,9 @@ class SiteTable:
         self._titled = {site.title: site for site in self._sites}
         self.titles = self._titled.keys()
         self.shielded_titles = [
-            site.title for site in settings.sites if (site.down_site or site.rules or _NO_RULES).shield
+            site.title
+            for site in settings.sites
+            if (site.down_site or site.rules or _NO_RULES).shield
         ]
         self.rows: dict[str, int] = dict(active.rows) if active else {"": 0}
         """Each site's row in the engine's counters. Rows are never reused, because responses can

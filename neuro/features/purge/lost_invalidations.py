@@ -4,8 +4,8 @@ That is the case if write requests exceed their budget, an outbox overflows or c
 response invalidates a cache group, or a node ends with a write marker. The cutoff then makes every
 node revalidate the site's responses (neuro.edge.sites.site_cutoffs).
 
-In a cluster, a soft purge with `LOSS_ACTOR` carries the cutoff, so it reaches the nodes that are
-down, and peers apply it before they share a copy.
+In a cluster, a soft purge carries the cutoff, so it reaches the nodes that are down, and
+peers apply it before they share a copy.
 
 Any client can exceed a budget, so these cutoffs are rate limited. One follows when the losses
 pause, as at the end of a bulk edit, or else after `WAIT_S_MAX`.
@@ -42,7 +42,9 @@ if TYPE_CHECKING:
 _log = logging.getLogger("neuro.edge")
 
 LOSS_ACTOR: Final = "lost invalidations"
-"""The requester of the purges that advance a cutoff."""
+CRASH_ACTOR: Final = "abandoned write marker"
+"""The requesters of the purges that advance a cutoff. Only the first has a rate limit."""
+_ACTORS: Final = (LOSS_ACTOR, CRASH_ACTOR)
 PAUSE_S: Final = 2.0
 """The engine reports a site's losses once per second, so they have ended after this long."""
 WAIT_S_MAX: Final = 60.0
@@ -65,13 +67,13 @@ def may_advance_cutoffs(purge: Purge) -> bool:
     cannot find their copies.
     """
     has_tag = any(each.kind is SelectorKind.TAG for each in purge.selectors)
-    return has_tag or purge.actor == LOSS_ACTOR
+    return has_tag or purge.actor in _ACTORS
 
 
 def list_cut_off_sites(purges: Iterable[Purge], table: SiteTable) -> Iterator[str]:
     """Yield the names of the sites whose cutoffs advance for purges that `may_advance_cutoffs`."""
     for purge in purges:
-        if purge.actor == LOSS_ACTOR:
+        if purge.actor in _ACTORS:
             yield from _list_titles(purge.selectors, table)
         else:
             yield from table.shielded_titles
@@ -134,15 +136,15 @@ class LostInvalidations(Service):
         else:
             self.report(split_key(selector.text).authority, cause)
 
-    async def cut_off(self, sites: Sequence[Selector], cause: str) -> None:
-        """Advance the cutoffs of sites without a rate limit. Raises as `Purger.commit` does."""
-        await self._advance(sites)
+    async def resolve_crash(self, sites: Sequence[Selector]) -> None:
+        """Advance the cutoffs of a write marker's sites. Raises as `Purger.commit` does."""
+        await self._advance(sites, CRASH_ACTOR)
         for site in sites:
-            _log_loss(site, cause)
+            _log_loss(site, "a node has ended after a write request")
 
     async def flush(self) -> None:
         """Advance the cutoffs that the rate limit delays, because this process is ending."""
-        await self.outbox.flush(lambda sites, _actor: self._advance(sites))
+        await self.outbox.flush(self._advance)
 
     def on_purge_begun(self, purge: Purge) -> None:
         """Count the cutoffs of all nodes toward one rate limit."""
@@ -177,21 +179,21 @@ class LostInvalidations(Service):
         # A site is unknown if the previous process has reported it.
         return self._sites.setdefault(site, _Losses(now_s, now_s)).is_due(now_s)
 
-    async def _commit(self, sites: Sequence[Selector], _actor: str) -> None:
+    async def _commit(self, sites: Sequence[Selector], actor: str) -> None:
         started_s = self._now_s()
-        await self._advance(sites)
+        await self._advance(sites, actor)
         for site in sites:
             losses = self._sites[site]
             losses.first_s = started_s
             if losses.last_s + PAUSE_S > started_s:  # Unreported losses may follow the cutoff.
                 self.outbox.add(site, LOSS_ACTOR)
 
-    async def _advance(self, sites: Sequence[Selector]) -> None:
+    async def _advance(self, sites: Sequence[Selector], actor: str) -> None:
         if self._is_alone:  # Unlike a purge, this works on a full disk.
             self._charge(sites)
             await self._edge.cutoffs.advance(partial(_list_titles, sites))
         else:
-            await self._purger.commit(sites, is_soft=True, actor=LOSS_ACTOR)
+            await self._purger.commit(sites, is_soft=True, actor=actor)
 
     def _charge(self, sites: Iterable[Selector]) -> None:
         for site in sites:

@@ -153,7 +153,7 @@ class WriteMarkers(Service):
                 continue
             try:
                 for name, value in self._find_abandoned().items():
-                    await self._losses.cut_off(_decode(value), "a node has ended after a write")
+                    await self._losses.resolve_crash(_decode(value))
                     await self._plane.system.discard(name, value)
             except NeuroCacheError as error:
                 _log.debug("write marker not resolved", extra={"reason": error.message})

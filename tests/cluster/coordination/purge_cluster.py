@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
+from neuro.cluster.backends.callback_list import Signal
 from neuro.cluster.backends.replicated_log import NO_IDENTITY, LogUnavailable
 from neuro.cluster.coordination.member_calls import MemberCalls
 from neuro.cluster.coordination.node_registration import ControlPlaneSettings
@@ -157,6 +158,10 @@ class PurgeCluster:
         self.commit_times_s: list[float] = []
         """When each log entry that a member proposed was committed."""
         self.leases: list[int] = []
+        self.system: dict[str, bytes] = {}
+        self.system_write_count = 0
+        self.on_change: Signal[[]] = Signal()
+        """Fires when the leases or the system table change."""
         self.cache_nodes: set[int] = set()
         self.members: dict[int, Member] = {}
         self.exits = contextlib.AsyncExitStack()
@@ -186,6 +191,7 @@ class PurgeCluster:
         elif node not in self.leases:
             self.leases.append(node)
         self.replicate()
+        self.on_change()
 
     def replicate(self) -> None:
         for member in self.members.values():

@@ -1,13 +1,16 @@
-"""A write request passes the origin shield, so that the shield drops its copy of the URL."""
+"""A node takes no copy from its origin shield that precedes a write, a purge or a cutoff."""
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
+import time
 from collections.abc import AsyncIterator
 from pathlib import Path
 
 import pytest
 
+from neuro.engine.cache.purge_rule import parse_selector
 from tests.edge.access.configured_edge import open_edge
 from tests.support.edge import Edge
 from tests.support.scripted_origin import OriginRequest, ScriptedOrigin
@@ -83,3 +86,73 @@ async def test_write_with_an_identity_goes_directly_to_the_origin(
     async with open_shielded(tmp_path, origin, rules, shield_rules) as edge:
         await edge.request(b"PUT", b"/page", body=b"new")
     assert origin.requests[-1].get(b"x-user") == b"alice"
+
+
+URL = "http://site.test/page"
+DIRECT_WRITES = "forward_auth = [{{" + AUTH + ', methods = ["PUT"], copy_headers = ["X-User"]}}]'
+
+
+async def wait_for_next_second() -> None:
+    second = int(time.time())
+    while int(time.time()) == second:
+        await asyncio.sleep(0.02)
+
+
+@pytest.mark.parametrize("cause", ["url", "prefix", "all", "tag", "cutoff", "write", "group"])
+async def test_old_copy_of_the_shield_is_replaced(
+    origin: ScriptedOrigin, tmp_path: Path, cause: str
+) -> None:
+    async with open_shielded(tmp_path, origin, DIRECT_WRITES) as edge:
+        lines = FRESH, b"Surrogate-Key: post", b'Cache-Groups: "posts"'
+        origin.gives(b"/page", b"old", *lines)
+        origin.gives(b"/other", b"", b'Cache-Group-Invalidation: "posts"')
+        assert (await edge.get(b"/page")).body == b"old"
+        origin.gives(b"/page", b"new", *lines)
+        if cause in ("tag", "cutoff"):
+            await wait_for_next_second()
+        if cause in ("write", "group"):
+            await edge.request(b"PUT", b"/page" if cause == "write" else b"/other", body=b"x")
+        elif cause == "cutoff":
+            await edge.service.cutoffs.advance(lambda table: table.titles)
+        else:
+            selector = parse_selector(cause, "post" if cause == "tag" else URL)
+            await edge.service.purger.purge([selector], is_soft=False, actor="test")
+        assert (await edge.get(b"/page")).body == b"new"
+
+
+async def test_shield_serves_what_no_write_or_purge_has_touched(
+    origin: ScriptedOrigin, tmp_path: Path
+) -> None:
+    rules = 'bypass = [{{path = ["/page"]}}]'  # The node sends each request to the shield.
+    async with open_shielded(tmp_path, origin, rules) as edge:
+        await edge.get(b"/page")
+        await edge.request(b"PUT", b"/other", body=b"x")
+        await edge.service.purger.purge([parse_selector("url", URL + "2")], is_soft=False, actor="")
+        await edge.get(b"/page")
+    assert [each.target for each in origin.requests] == [b"/page", b"/other"]
+
+
+async def test_read_after_a_write_costs_one_origin_request(
+    origin: ScriptedOrigin, tmp_path: Path
+) -> None:
+    async with open_shielded(tmp_path, origin, "") as edge:
+        await edge.get(b"/page")
+        await edge.request(b"PUT", b"/page", body=b"new")
+        await edge.get(b"/page")
+    assert [each.method for each in origin.requests] == [b"GET", b"PUT", b"GET"]
+
+
+@pytest.mark.parametrize("is_purged", [False, True])
+async def test_failing_origin_brings_back_an_outdated_copy_but_no_purged_one(
+    origin: ScriptedOrigin, tmp_path: Path, is_purged: bool
+) -> None:
+    async with open_shielded(tmp_path, origin, 'bypass = [{{path = ["/page"]}}]') as edge:
+        await edge.get(b"/page")
+        await wait_for_next_second()
+        if is_purged:
+            await edge.service.purger.purge([parse_selector("url", URL)], is_soft=False, actor="")
+        else:
+            await edge.service.cutoffs.advance(lambda table: table.titles)
+        await origin.stop()
+        reply = await edge.get(b"/page")
+    assert (reply.status >= 500) if is_purged else (reply.body == b"old")

@@ -23,7 +23,6 @@ from neuro.engine.cache.purge_rule import parse_selector
 from neuro.engine.checked_pages import (
     CheckedList,
     CheckedPages,
-    NodeCutoffs,
     encode_page,
     hash_variant,
     to_ms,
@@ -73,7 +72,7 @@ async def run_site(origin: ScriptedOrigin) -> AsyncIterator[CheckedEdge]:
 def publish(edge: Edge, checked: CheckedList, **own_ms: int) -> None:
     [title] = edge.service.sites.titles
     site_id = edge.service.sites.find_id(title)
-    CheckedPages(edge.service.engine).set_list(site_id, checked, NOW_MS, NodeCutoffs(**own_ms))
+    CheckedPages(edge.service.engine).set_list(site_id, checked, NOW_MS, **own_ms)
 
 
 async def wait_for_next_second() -> None:
@@ -414,7 +413,8 @@ async def test_cutoff_for_the_settings_applies_to_checked_pages_and_immutable_fi
             await edge.get(path)
             origin.gives(path, b"new", *lines)
         await wait_for_next_second()
-        publish(edge, list_pages(b"/a"), settings_ms=NOW_MS)
+        publish(edge, list_pages(b"/a"))
+        await edge.service.cutoffs.advance(lambda table: table.titles)
         assert [(await edge.get(path)).body for path in responses] == [b"new", b"new"]
 
 

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-import logging
 from math import inf
 from time import monotonic
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -14,12 +14,13 @@ from neuro.engine.checked_pages import CheckedList, to_ms
 from neuro.features.freshness.messages import FoundChange
 from neuro.features.freshness.rules.cutoffs import Cutoffs
 from neuro.features.freshness.watching import serving
-from neuro.features.freshness.watching.histories import FILE_NAME, Histories, SiteHistory
+from neuro.features.freshness.watching.histories import Histories, SiteHistory
 from neuro.features.freshness.watching.serving import (
     REVALIDATIONS_BURST,
     REVALIDATIONS_PER_S,
     Lists,
 )
+from neuro.util import stored_format
 from neuro.util.clock import SystemClock
 
 if TYPE_CHECKING:
@@ -28,35 +29,52 @@ if TYPE_CHECKING:
 CHANGE = FoundChange(1_800_000_000.5, "page", b"http://site.test/private/", 3)
 
 
+def open_histories(directory: Path | None) -> Histories:
+    return Histories(directory, SystemClock(), has_restored_cache=True)
+
+
 async def test_history_survives_a_restart_even_if_it_predates_the_boot(tmp_path: Path) -> None:
     cutoffs = Cutoffs(pages_s=monotonic() - 5, files_s=-86_400)
-    async with Histories(tmp_path, SystemClock()) as histories:
+    async with open_histories(tmp_path) as histories:
         histories.merge("site", SiteHistory(cutoffs, b"http://site.test", (CHANGE,)))
-    loaded = Histories(tmp_path, SystemClock()).get("site")
+    loaded = open_histories(tmp_path).get("site")
     assert (loaded.base, loaded.changes) == (b"http://site.test", (CHANGE,))
     assert loaded.cutoffs == pytest.approx(cutoffs, abs=60)
     assert to_ms(loaded.cutoffs.files_s) > to_ms(-inf)
 
 
 async def test_erased_url_leaves_the_file(tmp_path: Path) -> None:
-    async with Histories(tmp_path, SystemClock()) as histories:
+    async with open_histories(tmp_path) as histories:
         histories.merge("site", SiteHistory(changes=(CHANGE,)))
         await histories.forget((b"http://site.test/private",))
-        assert b"private" not in (tmp_path / FILE_NAME).read_bytes()
+        assert b"private" not in (tmp_path / "site-changes").read_bytes()
 
 
-@pytest.mark.parametrize("content", [b"", b"\xc1", b"\x93\xa1x\x00\x80", b"\x93\x00\x00\x00"])
-def test_corrupt_file_is_ignored_with_a_warning(
-    tmp_path: Path, content: bytes, caplog: pytest.LogCaptureFixture
+@pytest.mark.parametrize("fate", ["stop", "crash", "missing", "truncated", "full disk"])
+async def test_cutoffs_advance_unless_the_file_is_complete(
+    tmp_path: Path, fate: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    (tmp_path / FILE_NAME).write_bytes(content)
-    with caplog.at_level(logging.WARNING):
-        assert not Histories(tmp_path, SystemClock()).by_site
-    assert caplog.messages == ["saved site changes ignored"]
+    file = tmp_path / "site-changes"
+    async with Histories(tmp_path, SystemClock(), has_restored_cache=False):
+        pass
+    if fate == "full disk":
+        monkeypatch.setattr(stored_format, "replace_file", Mock(side_effect=OSError("no space")))
+    async with open_histories(tmp_path):
+        running = file.read_bytes() if fate == "crash" else b""
+    if fate == "missing":
+        file.unlink()
+    elif fate in ("crash", "truncated"):
+        file.write_bytes(running or file.read_bytes()[:-3])
+    started_s = monotonic()
+    histories = open_histories(tmp_path)
+    histories.retain_sites({"checked", "plain"}, ["checked"])
+    cutoffs = histories.get("checked").cutoffs
+    assert (min(cutoffs.pages_s, cutoffs.files_s) >= started_s) == (fate != "stop")
+    assert histories.get("plain") == SiteHistory()
 
 
 def test_history_of_a_node_that_was_down_moves_nothing_back() -> None:
-    histories = Histories(None, SystemClock())
+    histories = open_histories(None)
     histories.merge("site", SiteHistory(Cutoffs(20, 20), changes=(CHANGE,)))
     histories.merge("site", SiteHistory(Cutoffs(10, 30), changes=(CHANGE._replace(page_count=1),)))
     assert histories.get("site") == SiteHistory(Cutoffs(20, 30), changes=(CHANGE,))
@@ -70,7 +88,7 @@ def test_cutoff_for_files_waits_while_too_many_have_been_revalidated(
     sent: list[CheckedList] = []
     engine: Any = SimpleNamespace(set_list=lambda _id, checked, *_: sent.append(checked))
     sites: Any = SimpleNamespace(find_id=lambda _: 1)
-    histories = Histories(None, SystemClock())
+    histories = open_histories(None)
     lists = Lists(engine, lambda: sites, histories)
 
     def advance(cutoff_s: float) -> tuple[int, int]:

@@ -15,6 +15,7 @@ from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from neuro.abi.records import Selectors
+from neuro.cluster.backends.replicated_log import LogUnavailable
 from neuro.cluster.coordination.rewind_alert import RewindAlert
 from neuro.engine.cache.entry_meta import EntryMeta
 from neuro.engine.cache.purge_rule import Purge, Selector, parse_selector
@@ -24,14 +25,15 @@ from neuro.features.purge import outbox, purger
 from neuro.features.purge.feature import PurgeFeature
 from neuro.features.purge.log import PURGE_LOG_NAME, LocalPurgeLog
 from neuro.native import SOFT_PURGED, TAGGED, TIME_NEVER, Slab, purge_enforce
+from neuro.util import stored_format
 from neuro.util.clock import read_boot_time_s
-from tests.cluster.coordination.purge_cluster import Member, PurgeCluster, settle
+from tests.cluster.coordination.purge_cluster import Member, PurgeCluster, now_s, settle
 from tests.support.engine_stub import EngineStub
 from tests.support.lifecycle import enter_service, exit_service
 from tests.support.manual_clock import ManualClock
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Iterable
 
     import pytest
 
@@ -102,9 +104,12 @@ def install_disks(monkeypatch: pytest.MonkeyPatch) -> None:
         _DISK.get(Disk()).write(content)
         path.write_bytes(content)
 
+    def write_state_file(path: Path, content: bytes, **_: object) -> None:
+        path.write_bytes(content)
+
     monkeypatch.setattr(purger, "finish_in_thread", lambda call: _DISK.get(Disk()).run(call))
     monkeypatch.setattr(outbox, "finish_in_thread", lambda call: Disk().run(call))
-    monkeypatch.setattr(outbox, "replace_file", Path.write_bytes)
+    monkeypatch.setattr(stored_format, "replace_file", write_state_file)
     monkeypatch.setattr(time, "thread_time", lambda: 0.0)  # Sweeps cause no pause.
     monkeypatch.setattr(os, "fdatasync", sync_file)
     monkeypatch.setattr(purge_journal, "replace_file", replace_file)
@@ -149,6 +154,8 @@ class FakeEngine(EngineStub):
         self.oldest_pending: int | None = None
         """The number of purges that began before the oldest pending one, if there is one."""
         self.batch_number = 0
+        self.trusted_s = 0
+        """For how long it was last told to respond to writes without a query."""
         self.blocked_rules: list[bytes] = []
         self.handlers: dict[str, Callable[[Any], None]] = {}
 
@@ -162,11 +169,60 @@ class FakeEngine(EngineStub):
     def set_invalidation_batch(self, batch: int) -> None:
         self.batch_number = batch
 
+    def set_write_marker(self, _site_id: int, duration_s: int) -> None:
+        self.trusted_s = duration_s
+
     def block_rules(self, rules_digest: bytes) -> None:
         self.blocked_rules.append(rules_digest)
 
     def register(self, topic: Topic[Any, Any], handler: Callable[[Any], None]) -> None:
         self.handlers[topic.name] = handler
+
+
+class Plane:
+    """A member's control plane. Its system table is the cluster's, without a replica."""
+
+    def __init__(self, member: Member, purges: object) -> None:
+        self.purges = purges
+        self.rewind_alert = RewindAlert()
+        self.system = self
+        self._member = member
+        self._cluster = member.cluster
+
+    @property
+    def own(self) -> object:
+        has_lease = self._member.node in self._cluster.leases and self._member.is_connected
+        return self._member if has_lease else None
+
+    @property
+    def oldest_node(self) -> int:
+        return self._cluster.leases[0]
+
+    def list_leases(self) -> list[int]:
+        return self._cluster.leases
+
+    def watch_nodes(self, listener: Callable[[], None]) -> Callable[[], None]:
+        return self._cluster.on_change.watch(listener)
+
+    def watch(self, _owner: object, listener: Callable[[list[str]], None]) -> Callable[[], None]:
+        return self._cluster.on_change.watch(lambda: listener([]))
+
+    def get(self, name: str) -> bytes:
+        return self._cluster.system.get(name, b"")
+
+    def items(self, _prefix: str) -> dict[str, bytes]:
+        return {name: value for name, value in self._cluster.system.items() if value}
+
+    async def put(self, name: str, value: bytes | None) -> None:
+        await asyncio.sleep(0)
+        if not self._member.is_connected:
+            raise LogUnavailable("no quorum")
+        self._cluster.system[name] = value or b""
+        self._cluster.system_write_count += 1
+        self._cluster.on_change()
+
+    async def discard(self, name: str, _value: bytes) -> None:
+        await self.put(name, None)
 
 
 class Node:
@@ -185,6 +241,9 @@ class Node:
         self.slab = ScriptedSlab(8 << 20)
         self.lag_max_s = 0
         self.has_cache = True
+        self.cutoffs: list[tuple[float, str]] = []
+        """The time and the site of each cutoff."""
+        self.shielded_titles: list[str] = []
         self.in_progress: list[Purge] = []
         """The purges that have begun and not ended, as other features see them."""
         self._cluster = cluster
@@ -198,7 +257,7 @@ class Node:
         if self._cluster is not None:
             self.member = self._cluster.add(self.id)
             purges = await enter_service(self.member.purges)
-            self.plane = SimpleNamespace(purges=purges, rewind_alert=RewindAlert())
+            self.plane = Plane(self.member, purges)
             control = self
         self.feature = self._make_feature(control)
         for service in (*self.feature.request_services, self.feature):
@@ -245,7 +304,8 @@ class Node:
             queries=self.engine,
             store=ObjectStore(self.slab),
             clock=self.clock,
-            sites=SimpleNamespace(normalize_selector=_drop_query),
+            sites=self,
+            cutoffs=self,
             get_sites=None,
             settings=SimpleNamespace(purge_tokens=Tokens()),
             router=SimpleNamespace(register=lambda name, handler: None),
@@ -263,6 +323,24 @@ class Node:
     @property
     def has_had_peers(self) -> bool:
         return len(self.member.cluster.members) > 1
+
+    titles = ("site.test", "other.test")
+
+    def normalize_selector(self, selector: Selector) -> Selector:
+        """Normalize a selector like a site that ignores query strings."""
+        return Selector(selector.kind, selector.text.partition(b"?")[0])
+
+    def find_title(self, authority: bytes) -> str:
+        title = authority.decode().removeprefix("www.")
+        return title if title in self.titles else ""
+
+    find_first_host = find_title
+
+    def find_id(self, title: str) -> int:
+        return 1 + self.titles.index(title)
+
+    async def advance(self, select: Callable[[Any], Iterable[str]]) -> None:
+        self.cutoffs += [(now_s(), title) for title in select(self)]
 
     def on_purge_begun(self, purge: Purge) -> None:
         self.in_progress.append(purge)
@@ -325,11 +403,6 @@ class Node:
 async def end_requests(feature: PurgeFeature) -> None:
     for service in reversed(feature.request_services):
         await exit_service(service)
-
-
-def _drop_query(selector: Selector) -> Selector:
-    """Normalize a selector like a site that ignores query strings."""
-    return Selector(selector.kind, selector.text.partition(b"?")[0])
 
 
 class Nodes:

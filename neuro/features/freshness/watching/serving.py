@@ -104,7 +104,9 @@ class Lists:
         served.site_id = self._get_sites().find_id(title)
         if served.site_id:  # Without the cluster's configuration, the site does not exist yet.
             site_wide_ms = to_ms(cutoffs.site_wide_s + lead_s)
-            self._engine.set_list(served.site_id, checked, to_ms(monotonic() + lead_s), site_wide_ms)
+            self._engine.set_list(
+                served.site_id, checked, to_ms(monotonic() + lead_s), site_wide_ms
+            )
 
     def retain_sites(self, watched: Mapping[str, Site]) -> None:
         """Apply a new configuration: discard the lists of background-checked pages of sites that

@@ -22,7 +22,7 @@ from neuro.engine.background_fetches import FetchResult
 from neuro.engine.cache import EntryMeta
 from neuro.engine.cache.http_messages import VARIANTS
 from neuro.engine.cache.key import primary_of, variant_key
-from neuro.engine.checked_pages import CheckedList, NodeCutoffs, hash_variant
+from neuro.engine.checked_pages import CheckedList, hash_variant
 from neuro.util.key_parts import split_key
 from tests.features.freshness.engine_model import Copy, decide, is_outdated
 from tests.features.freshness.sim.origin import FILES, TRANSLATION, Response, Url
@@ -184,7 +184,9 @@ class Engine:
         self._purged_fetches: set[bytes] = set()
         self._lists = defaultdict[int, CheckedList](CheckedList)
 
-    def set_list(self, site_id: int, checked: CheckedList, _now_ms: int, _own: NodeCutoffs) -> None:
+    def set_list(
+        self, site_id: int, checked: CheckedList, _now_ms: int, _site_wide_ms: int
+    ) -> None:
         self._lists[site_id] = checked  # All nodes have the same clock.
 
     def remove_list(self, site_id: int) -> None:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, field
-from io import BytesIO
+from typing import Any
 
 
 @dataclass
@@ -21,12 +21,13 @@ class File:
     disk: Disk
     name: str
 
-    def open(self, _mode: str) -> BytesIO:
-        if self.name not in self.disk.files:
-            raise FileNotFoundError(self.name)
-        return BytesIO(self.disk.files[self.name])
+
+def load(_format: object, file: File, decode: Any, _older: object = None) -> Any:
+    """Take the place of `StoredFormat.load`."""
+    content = file.disk.files.get(file.name)
+    return None if content is None else decode(content)
 
 
-def replace_file(file: File, content: bytes, *, is_durable: bool = True) -> None:
-    """Take the place of `neuro.util.atomic_files.replace_file`."""
+def write(_format: object, file: File, content: bytes, *, is_durable: bool = True) -> None:
+    """Take the place of `StoredFormat.write`."""
     file.disk.files[file.name] = content

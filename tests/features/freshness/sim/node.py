@@ -195,6 +195,9 @@ class Node:
             open_checked=tuple,
             list_open=lambda: [*self._sites.values()],
         )
+        rules = SimpleNamespace(has_checks=True)
+        site_settings = [SimpleNamespace(title=title, rules=rules) for title in self._titles]
+        previous = "killed" if self.disk.files else "none"
         is_serving = asyncio.Event()
         is_serving.set()
         return SimpleNamespace(
@@ -203,12 +206,12 @@ class Node:
             is_serving=is_serving,
             clock=self.world,
             peers=self if self.world.scenario.node_count > 1 else None,
-            settings=SimpleNamespace(excluded_urls=(), lacks_revision=False),
+            settings=SimpleNamespace(excluded_urls=(), lacks_revision=False, sites=site_settings),
             queries=SimpleNamespace(register=self._handlers.__setitem__),
             store=SimpleNamespace(
                 slab=self.slab,
                 transfers=_Transfers(),
-                restore_status=lambda: SimpleNamespace(is_scanning=False),
+                restore_status=lambda: SimpleNamespace(is_scanning=False, previous=previous),
             ),
             access=SimpleNamespace(
                 cpu=_IdleCpu(),

@@ -10,11 +10,13 @@ from dataclasses import replace
 from math import inf
 from random import Random
 from typing import TYPE_CHECKING, Any, Final
+from unittest.mock import patch
 
 from neuro.abi import topics
 from neuro.abi.records import PageView
+from neuro.util.stored_format import StoredFormat
+from tests.features.freshness.sim import disk
 from tests.features.freshness.sim.checkers import Checkers
-from tests.features.freshness.sim.disk import replace_file
 from tests.features.freshness.sim.loop import Loop
 from tests.features.freshness.sim.node import Node
 from tests.features.freshness.sim.origin import BASE, Origin, Url
@@ -103,7 +105,6 @@ class World:
         models = {
             "monotonic": self.loop.time,
             "thread_time": self.loop.time,
-            "replace_file": replace_file,
         }
         originals = [
             (module, name, getattr(module, name))
@@ -115,7 +116,8 @@ class World:
         for module, name, _ in originals:
             setattr(module, name, models[name])
         try:
-            yield
+            with patch.multiple(StoredFormat, load=disk.load, write=disk.write):
+                yield
         finally:
             for module, name, original in originals:
                 setattr(module, name, original)
