@@ -122,8 +122,9 @@ _REUSE: Final = (
     Rule(
         "site-changed",
         "site.checks",
-        "the response was cached before the last save, or change of the site or its settings, so "
-        "it is revalidated within its TTL, and served only if the origin is unreachable",
+        "the response was cached before a save, a change of the site or its settings, or a lost "
+        "invalidation, so it is revalidated within its TTL, and served only if the origin is "
+        "unreachable",
     ),
     Rule(
         "range-past-end",
@@ -143,7 +144,7 @@ _REUSE: Final = (
     Rule(
         "request-no-cache",
         "RFC 9111 section 5.2.1.4",
-        "the request has `no-cache`, which requires revalidation",
+        "the request has `no-cache` or `neurocache-refresh`, which requires revalidation",
     ),
     Rule(
         "request-max-age",

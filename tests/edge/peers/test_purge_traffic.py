@@ -116,5 +116,5 @@ def test_flood_of_posts_neither_floods_the_log_nor_hides_an_edit(cluster: Cluste
     assert request(edge, "POST", "/page", b"x", HOST)[0] == 200
     wait_until(lambda: not old & {get_body(cluster, node, "/page") for node in NODES}, "the edit")
     assert read_shared(cluster, 1)["purge_last"] - before < 10 + 2 * (time.monotonic() - started_s)
-    event = "too many unsafe requests to invalidate on other nodes"
+    event = "invalidations may be lost, revalidating the site"
     wait_until(lambda: cluster.nodes[1].find(event), "the warning")

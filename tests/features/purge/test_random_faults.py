@@ -265,6 +265,7 @@ def deploy(directory: Path, layout: str, seed: int) -> Iterator[Deployment]:
         yield deployment
 
 
+@pytest.mark.usefixtures("crashes_expected")
 @pytest.mark.parametrize("layout", ["single", "cluster", "shield"])
 def test_no_acknowledged_change_is_lost(tmp_path: Path, layout: str) -> None:
     with deploy(tmp_path, layout, choose_seed(1)) as nodes:
