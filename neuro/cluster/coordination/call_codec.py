@@ -5,11 +5,16 @@ type, and builds that type:
 
     None, bool, int, float, str, bytes, Any   the same; floats are finite
     Enum, Literal                             the value
-    list, tuple, NamedTuple                   an array
+    list, tuple                               an array
+    NamedTuple                                an array; further items are ignored
     dict with str keys                        a map
     dataclass, TypedDict                      a map; unknown fields are ignored
     X | Y                                     the first alternative that matches
     Annotated[X, Require(...)]                an X that meets the condition
+
+A later version can thus append a field with a default to any class. There are two exceptions. The
+NamedTuples of a union that has several are told apart by their lengths, which must be exact. Version
+0.8 requires the exact length of every NamedTuple.
 """
 
 from __future__ import annotations
@@ -135,14 +140,23 @@ def _make_generic_reader(origin: Any, arguments: tuple[Any, ...]) -> _Reader:
     if origin is Literal:
         return partial(_read_choice, [(each, each) for each in arguments])
     if origin in (Union, UnionType):
-        return partial(_read_alternative, [make_reader(each) for each in arguments])
+        return _make_union_reader(arguments)
     if origin is list or (origin is tuple and arguments[-1] is ...):
         return partial(_read_items, origin, make_reader(arguments[0]))
     if origin is tuple:
-        return partial(_read_row, tuple, [make_reader(each) for each in arguments])
+        return partial(_read_tuple, [make_reader(each) for each in arguments])
     if origin is dict and arguments[0] is str:
         return partial(_read_map, make_reader(arguments[1]))
     raise TypeError(f"calls do not support the type {origin}{list(arguments)}")
+
+
+def _make_union_reader(kinds: tuple[Any, ...]) -> _Reader:
+    readers = {kind: make_reader(kind) for kind in kinds}
+    rows = [kind for kind in kinds if hasattr(kind, "_make")]
+    if len(rows) > 1:
+        for kind in rows:
+            readers[kind] = partial(_read_with_length, readers[kind], len(kind._fields))
+    return partial(_read_alternative, [*readers.values()])
 
 
 def _make_class_reader(kind: Any) -> _Reader:
@@ -158,7 +172,7 @@ def _make_class_reader(kind: Any) -> _Reader:
         required = [field.name for field in dataclasses.fields(kind) if _lacks_default(field)]
         return partial(_read_fields, kind, readers, required)
     if hasattr(kind, "_make"):
-        return partial(_read_row, kind._make, [*readers.values()])
+        return partial(_read_row, kind, [*readers.values()], len(kind._field_defaults))
     raise TypeError(f"calls do not support the type {kind}")
 
 
@@ -210,11 +224,24 @@ def _read_items(make: Callable[[Any], Any], read: _Reader, value: Any) -> Any:
     return make(map(read, _read_exactly(list, value)))
 
 
-def _read_row(make: Callable[[Any], Any], readers: list[_Reader], value: Any) -> Any:
+def _read_with_length(read: _Reader, length: int, value: Any) -> Any:
+    if len(_read_exactly(list, value)) != length:
+        raise MessageInvalid(f"expected {length} fields, got {len(value)}")
+    return read(value)
+
+
+def _read_tuple(readers: list[_Reader], value: Any) -> Any:
+    row = _read_with_length(list, len(readers), value)
+    return tuple(read(item) for read, item in zip(readers, row, strict=True))
+
+
+def _read_row(
+    make: Callable[..., Any], readers: list[_Reader], optional_count: int, value: Any
+) -> Any:
     row = _read_exactly(list, value)
-    if len(row) != len(readers):
-        raise MessageInvalid(f"expected {len(readers)} fields, got {len(row)}")
-    return make([read(item) for read, item in zip(readers, row, strict=True)])
+    if len(row) < (required_count := len(readers) - optional_count):
+        raise MessageInvalid(f"expected at least {required_count} fields, got {len(row)}")
+    return make(*[read(item) for read, item in zip(readers, row, strict=False)])
 
 
 def _read_map(read: _Reader, value: Any) -> Any:

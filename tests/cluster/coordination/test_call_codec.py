@@ -63,6 +63,11 @@ class Point(NamedTuple):
     color: Color | None
 
 
+class Line(NamedTuple):
+    start: Point
+    width: int = 1
+
+
 class Labels(TypedDict):
     kind: Literal["a", "b"]
     note: NotRequired[Annotated[str, "A description"]]
@@ -130,6 +135,12 @@ def test_unknown_fields_are_ignored_and_defaults_apply() -> None:
     assert decode(Drawing, data) == Drawing((), {"top": {"kind": "b"}})
 
 
+@pytest.mark.parametrize("kind", [Line, Line | None])
+def test_appended_fields_are_ignored_and_defaults_apply(kind: object) -> None:
+    assert decode(kind, encode([[1, None, "new"], 2, "new"])) == Line(Point(1, None), 2)
+    assert decode(kind, encode([[1, None]])) == Line(Point(1, None), 1)
+
+
 @pytest.mark.parametrize(
     ("kind", "value"),
     [
@@ -144,7 +155,8 @@ def test_unknown_fields_are_ignored_and_defaults_apply() -> None:
         (Color, 2),
         (Point, [1]),
         (Point, [X_MAX + 1, 1]),
-        (Point, [1, 1, 1]),
+        (Point | Line, [1, 1, 1]),
+        (tuple[int, int], [1, 1, 1]),
         (Point, [1, "red"]),
         (list[str], "ab"),
         (Labels, {}),
