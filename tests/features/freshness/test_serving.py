@@ -87,3 +87,17 @@ def test_cutoff_for_files_waits_while_too_many_have_been_revalidated(
     assert lists.find_files_delay_s("site") == 100
     now_s += 100
     assert advance(3) == (to_ms(3), to_ms(3))
+
+
+def test_list_for_other_rules_discards_the_previous_list() -> None:
+    """The cutoffs of its pages would otherwise hide each later cutoff of the site."""
+    sent: list[CheckedList] = []
+    engine: Any = SimpleNamespace(set_list=lambda _id, checked, *_: sent.append(checked))
+    sites: Any = SimpleNamespace(find_id=lambda _: 1)
+    site: Any = SimpleNamespace(
+        rules=SimpleNamespace(title="site"), stale_rules=SimpleNamespace(digest=1)
+    )
+    lists = Lists(engine, lambda: sites, Histories(None, SystemClock()))
+    for digest in (1, 2):
+        lists.apply(site, CheckedList(pages=b"page", rules_digest=digest), to_ms(monotonic()))
+    assert [each.pages for each in sent] == [b"page", b""]

@@ -81,11 +81,13 @@ class Lists:
         made for different site rules. `now_ms` is the current monotonic time of the node that made
         it.
         """
+        served = self._served.setdefault(site.rules.title, _Served())
         # The digests differ if new rules have reached only one of this node and the watcher.
         if checked.rules_digest == site.stale_rules.digest:
-            served = self._served.setdefault(site.rules.title, _Served())
             served.site, served.checked = site, checked
             served.lead_ms = now_ms - to_ms(monotonic())
+        else:  # The cutoffs of the previous list's pages would hide the site's newer ones.
+            served.site, served.checked = None, CheckedList()
         self.update(site.rules.title)
 
     def update(self, title: str) -> None:
