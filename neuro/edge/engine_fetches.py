@@ -21,7 +21,7 @@ from neuro.abi.records import (
     OriginFetch,
     OriginRoute,
 )
-from neuro.edge.sites.site_identity import SiteIdentity
+from neuro.edge.sites.site_identity import digest_for_peers
 from neuro.engine.background_fetches import BackgroundFetches
 from neuro.engine.cache import WORDS
 from neuro.engine.http.headers import Headers
@@ -207,7 +207,7 @@ def build_fetch_settings(site: Site, settings: EdgeSettings) -> FetchSettings:
         ],
         policy=site.policy,
         rules_digest=site.rules_digest,
-        peer_digest=site.rules_digest + SiteIdentity.of(site.rules.config).digest,
+        peer_digest=digest_for_peers(site.rules.config, site.rules_digest),
         edited_names=site.rules.edited_patterns,
         collapse_wait_ms=settings.limits.collapse_wait_ms,
         trace_every=recorder.every if (recorder := get_recorder()) else None,

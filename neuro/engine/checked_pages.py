@@ -19,6 +19,8 @@ if TYPE_CHECKING:
     from neuro.abi.records import Publication
     from neuro.native import Engine
 
+_IS_SWEPT: Final = 8
+"""A flag that only version 0.8 reads. Without it, crawlers get an outdated copy of the page."""
 HASH_BYTES: Final = 8
 PAGE_RECORD: Final = CHECKED_PAGE.select(*CHECKED_PAGE.fields, as_bytes=["key_hash"])
 """The start of a key's hash, its cutoff, its checked variant, and flags."""
@@ -98,7 +100,7 @@ def encode_page(
         CheckedPageFlag.IS_STABLE: is_stable,
         CheckedPageFlag.IS_VARIANT_KNOWN: variant is not None,
     }
-    bits = sum(flag for flag, is_set in flags.items() if is_set)
+    bits = _IS_SWEPT | sum(flag for flag, is_set in flags.items() if is_set)
     return PAGE_RECORD.pack(key_hash, cutoff_ms, variant or 0, bits)
 
 

@@ -45,6 +45,8 @@ HEARTBEAT_S: Final = 1.0
 HEARTBEAT_TIMEOUT_S: Final = scale_deadline(2.5)
 CONCURRENT_CALLS_MAX: Final = 64
 """Calls of one procedure on one member. More wait, so that they cannot delay other procedures."""
+_NOT_OFFERED: Final = "it does not offer this procedure"
+"""Callers of all versions compare the reply with this text."""
 _log = logging.getLogger("neuro.cluster")
 
 
@@ -52,6 +54,10 @@ class CallFailed(NeuroCacheError):
     """A call has no valid reply. The member may or may not have executed it."""
 
     code = "call_failed"
+
+
+class NotOffered(CallFailed):
+    """The member does not know the procedure, as with another version, or does not serve it now."""
 
 
 @dataclass(frozen=True)
@@ -121,6 +127,8 @@ class Calls:
                 response = await self._execute(procedure.name, data)
             else:
                 response = await self._send(node, procedure, data)
+            if response == _NOT_OFFERED:
+                raise NotOffered(_NOT_OFFERED)
             if not isinstance(response, bytes):
                 raise CallFailed(str(response))
             reply: Reply = decode(procedure.reply_type, response)
@@ -161,7 +169,7 @@ class Calls:
     async def _execute(self, name: str, data: bytes) -> bytes | str:
         """Run a handler. Return its encoded reply, or the reason why there is none."""
         if name not in self._offers:
-            return "it does not offer this procedure"
+            return _NOT_OFFERED
         procedure, handler, decoding = self._offers[name]
         try:
             with decoding:

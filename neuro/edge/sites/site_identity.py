@@ -35,6 +35,10 @@ _log = logging.getLogger("neuro.edge")
 FILE_NAME: Final = "site-ids.json"
 _ID_MAX: Final = (1 << 32) - 1
 """The engine reserves 0 for the objects of no site."""
+_TTL_RULES_VERSION: Final = b"2"
+"""Change this when the same TTL rules share fewer responses than before. During a rolling upgrade,
+a node then takes no copy that only the previous version would have stored.
+"""
 _CLIENT_LISTS: Final = frozenset({"networks", "countries", "asns", "user_agents"})
 """Conditions that list clients. Like an allowlist, they change without making a path public."""
 _CONDITIONS: Final = {item.name for item in dataclasses.fields(Conditions)} - _CLIENT_LISTS
@@ -70,6 +74,12 @@ class SiteIdentity(NamedTuple):
         """
         origins = self.origins if self.restrictions else ()
         return _hash((self.name, sorted(self.hosts), self.restrictions, origins)).encode()
+
+
+def digest_for_peers(site: SiteConfig, rules_digest: bytes) -> bytes:
+    """Return the value on which two nodes must agree to share a site's responses."""
+    version = _TTL_RULES_VERSION if site.ttl else b""
+    return rules_digest + SiteIdentity.of(site).digest + version
 
 
 SiteIds = dict[SiteIdentity, int]

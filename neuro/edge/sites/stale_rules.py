@@ -36,6 +36,9 @@ class StaleRules:
         ]
         self._extends_origin_ttl.append(default_one_in > 0)
         settings = [list_non_default_settings(rule) for rule in rules]
+        # Each node applies this setting by itself, so a list of checked pages does not depend on it.
+        for each in settings:
+            each.pop("extends_origin_ttl", None)
         self.digest = crc32(json.dumps([settings, default_one_in], sort_keys=True).encode())
         # The recipes have such a rule, and matching it would double the cost of a decision.
         is_unconditional = not rules or rules[0].is_unconditional

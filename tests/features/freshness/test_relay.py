@@ -29,6 +29,8 @@ from neuro.features.freshness.watching.relay import (
     EVENTS_MAX,
     REPORT_EVENTS,
     SEND_ORDERS,
+    SEND_ORDERS_0_8,
+    Batch,
     Relay,
 )
 from tests.support.memory_calls import CallNetwork
@@ -170,6 +172,35 @@ async def test_newest_list_is_repeated_until_it_arrives(nodes: dict[int, Node]) 
     nodes[2].port.is_closed = False
     await asyncio.sleep(1)
     assert [node.lists for node in nodes.values()] == [[first, second], [second], [first, second]]
+
+
+async def test_node_of_0_8_gets_orders_and_no_permission_to_serve_crawlers(
+    nodes: dict[int, Node],
+) -> None:
+    """Version 0.8 reads `is_change_applied` as that permission."""
+    batches: list[Batch] = []
+
+    async def receive(batch: Batch) -> None:
+        batches.append(batch)
+
+    old = nodes[2].network.add(2)
+    checked = CheckedList(1, is_change_applied=True)
+    with old.calls.offer(SEND_ORDERS_0_8, receive):
+        nodes[1].relay.publish("site", checked, History())
+        nodes[1].relay.order("site", [Order(KEY)])
+        await asyncio.sleep(1)
+    assert [(each.lists, each.orders) for each in batches] == [
+        ([("site", CheckedList(1), History())], [("site", Order(KEY))])
+    ]
+    assert nodes[3].lists == [checked]
+
+
+async def test_list_from_0_8_does_not_state_that_a_change_is_applied(
+    nodes: dict[int, Node],
+) -> None:
+    lists = [("site", CheckedList(1, is_change_applied=True), History())]
+    await nodes[1].calls.call(2, SEND_ORDERS_0_8, Batch(1, 0, lists, [("site", Order(KEY))], []))
+    assert (nodes[2].lists, nodes[2].replaced) == ([CheckedList(1)], [KEY])
 
 
 async def test_list_of_another_node_than_the_watcher_is_ignored(nodes: dict[int, Node]) -> None:

@@ -17,7 +17,7 @@ from itertools import islice
 from time import monotonic
 from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
 
-from neuro.cluster.coordination.member_calls import CallFailed, Procedure
+from neuro.cluster.coordination.member_calls import CallFailed, NotOffered, Procedure
 from neuro.engine.background_tasks import BackgroundTasks
 from neuro.engine.checked_pages import CheckedList, to_ms
 from neuro.features.freshness.messages import (
@@ -94,7 +94,9 @@ REPORT_EVENTS: Final[Procedure[list[tuple[str, Event]], None]] = Procedure(
 CHECK_PAGE: Final[Procedure[Check, tuple[Fetched, Exchange]]] = Procedure(
     "check-page", Check, tuple[Fetched, Exchange], wait_s=CHECK_TIMEOUT_S
 )
-SEND_ORDERS: Final[Procedure[Batch, None]] = Procedure("send-orders", Batch, None)
+SEND_ORDERS: Final[Procedure[Batch, None]] = Procedure("send-orders-2", Batch, None)
+SEND_ORDERS_0_8: Final[Procedure[Batch, None]] = Procedure("send-orders", Batch, None)
+"""The form in which version 0.8 sends and accepts a batch; see `_keep_common_fields`."""
 DESCRIBE_CHECK: Final[Procedure[tuple[str, bytes], PageCheck | None]] = Procedure(
     "describe-check", tuple[str, bytes], PageCheck | None
 )
@@ -182,6 +184,7 @@ class Relay(Service):
                 stack.enter_context(offer(REPORT_EVENTS, self._receive_events))
                 stack.enter_context(offer(CHECK_PAGE, self._handler.check))
                 stack.enter_context(offer(SEND_ORDERS, self._receive_orders))
+                stack.enter_context(offer(SEND_ORDERS_0_8, self._receive_orders_of_0_8))
                 stack.enter_context(offer(DESCRIBE_CHECK, self._describe_for_peer))
             await stack.enter_async_context(self._tasks)
             await stack.enter_async_context(run_tasks(self._send_batches))
@@ -291,12 +294,18 @@ class Relay(Service):
                     await run_in_slices(self._execute(batch.orders))
                     continue
                 try:
-                    await self._calls.call(node, SEND_ORDERS, batch)
+                    await self._send_orders(node, batch)
                 except CallFailed:
                     outbox.put_back(batch)
                 await asyncio.sleep(BATCH_S)
         finally:
             del self._outboxes[node]
+
+    async def _send_orders(self, node: int, batch: Batch) -> None:
+        try:
+            await self._calls.call(node, SEND_ORDERS, batch)
+        except NotOffered:
+            await self._calls.call(node, SEND_ORDERS_0_8, _keep_common_fields(batch))
 
     def _is_member(self, node: int) -> bool:
         return self._peers is not None and node in self._peers.list_members()
@@ -353,10 +362,24 @@ class Relay(Service):
             self.report(title, Hint())
         await run_in_slices(self._execute(each for each in orders if each[0] in followed))
 
+    async def _receive_orders_of_0_8(self, batch: Batch) -> None:
+        await self._receive_orders(_keep_common_fields(batch))
+
     def _execute(self, orders: Iterable[tuple[str, Order]]) -> Iterator[None]:
         for _, order in orders:
             self._handler.execute(order)
             yield
+
+
+def _keep_common_fields(batch: Batch) -> Batch:
+    """Clear `is_change_applied` in a batch from or for version 0.8. In that version, the same
+    position lets crawlers get the site's unchecked pages at any age.
+    """
+    lists = [
+        (title, checked._replace(is_change_applied=False), history)
+        for title, checked, history in batch.lists
+    ]
+    return batch._replace(lists=lists)
 
 
 def _must_arrive(event: Event) -> bool:
