@@ -13,8 +13,8 @@ type, and builds that type:
     Annotated[X, Require(...)]                an X that meets the condition
 
 A later version can thus append a field with a default to any class. There are two exceptions. The
-NamedTuples of a union that has several are told apart by their lengths, which must be exact. Version
-0.8 requires the exact length of every NamedTuple.
+NamedTuples of a union that has several are told apart by their lengths, which must be exact.
+Version 0.8 requires the exact length of every NamedTuple.
 """
 
 from __future__ import annotations

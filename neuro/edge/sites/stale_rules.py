@@ -36,7 +36,7 @@ class StaleRules:
         ]
         self._extends_origin_ttl.append(default_one_in > 0)
         settings = [list_non_default_settings(rule) for rule in rules]
-        # Each node applies this setting by itself, so a list of checked pages does not depend on it.
+        # Each node applies this setting itself, so no list of checked pages depends on it.
         for each in settings:
             each.pop("extends_origin_ttl", None)
         self.digest = crc32(json.dumps([settings, default_one_in], sort_keys=True).encode())

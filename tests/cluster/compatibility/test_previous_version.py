@@ -37,9 +37,7 @@ def test_lists_of_checked_pages_have_the_digest_of_0_8(tmp_path: Path, recipe: s
 
 
 def test_listed_page_forbids_0_8_to_serve_an_outdated_copy_to_crawlers() -> None:
-    record = encode_page(
-        bytes(8), cutoff_ms=1, variant=None, is_ttl_final=None, is_stable=True
-    )
+    record = encode_page(bytes(8), cutoff_ms=1, variant=None, is_ttl_final=None, is_stable=True)
     assert PAGE_RECORD.unpack(record)[-1] & IS_SWEPT
 
 
