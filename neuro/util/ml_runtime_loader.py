@@ -32,6 +32,8 @@ DIRECTORY_NAME: Final = "learning"
 The slim binary lacks it."""
 SEARCH_PATHS: Final = ("packages", "library", "library/lib-dynload")
 """Subdirectories for training: packages, and the standard library that they need."""
+_MAKEFILE: Final = Path(__file__).parents[2] / "Makefile"
+"""Exists only if the program runs from its source tree."""
 _ENVIRONMENT: Final = {
     # Otherwise, onnxruntime stores a device ID and sends usage data to Microsoft.
     "ORT_DISABLE_TELEMETRY": "1",
@@ -63,9 +65,16 @@ def explain_missing(*packages: str) -> str | None:
         )
     for package in packages:
         if sys.modules.get(package, PathFinder.find_spec(package)) is None:
-            target = "torch" if package == "torch" else "setup"
-            return f"the package {package} is missing; run `make {target}` in the source tree"
+            return f"the package {package} is missing; {_explain_installation(package)}"
     return None
+
+
+def _explain_installation(package: str) -> str:
+    if _MAKEFILE.exists():
+        return f"run `make {'torch' if package == 'torch' else 'setup'}` in the source tree"
+    if package in ("torch", "numpy"):
+        return "install NeuroCache again with its extra `train`, as in `pip install '.[train]'`"
+    return f"run `pip install {package}`"
 
 
 @functools.cache

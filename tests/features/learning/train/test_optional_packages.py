@@ -8,8 +8,11 @@ from __future__ import annotations
 import json
 import subprocess
 import sys
+from pathlib import Path
 
 import pytest
+
+from neuro.util import ml_runtime_loader
 
 WITHOUT_PACKAGES = """
 import sys
@@ -46,3 +49,11 @@ def test_training_without_torch_reports_the_missing_package() -> None:
     assert (done.returncode, done.stderr) == (1, "")
     error = "cannot train: the package torch is missing; run `make torch` in the source tree"
     assert json.loads(done.stdout) == {"error": error, "code": "missing"}
+
+
+def test_installation_without_a_source_tree_is_advised_to_use_pip(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setitem(sys.modules, "torch", None)
+    monkeypatch.setattr(ml_runtime_loader, "_MAKEFILE", tmp_path / "Makefile")
+    assert "pip install '.[train]'" in str(ml_runtime_loader.explain_missing("torch"))
