@@ -34,15 +34,16 @@ PYTEST = $(PYTHON) -m pytest --benchmark-disable --workers $(TEST_PROCESSES) $(i
 NICE := nice -n 10
 RUN_TESTS = packaging/make_venv.sh $(VENV) && $(PYTHON) build/run_tests.py
 
-# Only the command line selects a benchmark, a soak test or an origin. WSL, for example, exports NAME.
+# Only the command line selects a benchmark, a soak test, an origin or a commit. WSL, for example, exports NAME.
 NAME :=
 ORIGIN :=
 SINCE :=
+COMMIT :=
 
 export PIP_DISABLE_PIP_VERSION_CHECK := 1
 export PYTHONDONTWRITEBYTECODE :=
 
-.PHONY: program slim ml-bundle torch models deb image release help setup build native extensions engine sources dashboard tools serve test test-extended test-all test-changed test-release test-applications test-buckets test-kubernetes test-programs test-etcd test-torch test-zig test-zig-release test-race test-python test-python-extended test-python-release check check-abi check-python check-zig check-dashboard check-lock bench sim soak freeze generate docs clean
+.PHONY: program slim ml-bundle torch models deb image release help setup build native extensions engine sources dashboard tools serve test test-extended test-all test-changed test-release test-applications test-buckets test-kubernetes test-programs test-etcd test-torch test-zig test-zig-release test-race test-python test-python-extended test-python-release check check-abi check-python check-zig check-dashboard check-lock bench sim soak freeze generate snapshot docs clean
 
 program: freeze ml-bundle ## build the single binary dist/neurocache (default target)
 	@flock zig/launcher $(PYTHON) packaging/single_binary.py
@@ -266,8 +267,8 @@ else
 	@$(PYTHON) -m tests.kvstore.sim $(or $(SIM_ARGS),--count 200)
 endif
 
-soak: tools ## run the soak test NAME, by default that of the KV store; NAME=list shows the names
-	@tests/soak/run.sh $(or $(NAME),kv)
+soak: tools $(if $(filter upgrade,$(NAME)),test-etcd) $(if $(filter package,$(NAME)),deb) ## run the soak test NAME, by default that of the KV store; NAME=list shows the names
+	@COMMIT='$(COMMIT)' tests/soak/run.sh $(or $(NAME),kv)
 
 # The first stage of both binaries, the package and the image: the unpacked program in build/out/freeze/neurocache.
 # Without micromamba, this copies system libraries, so it must not run while apt upgrades them.
@@ -278,6 +279,9 @@ generate: $(TOOLS_STAMP) ## update the engine's Python interface, the generated 
 	@PYTHONPATH=build $(PYTHON) -m generators.abi
 	@$(MAKE) --no-print-directory native
 	@PYTHONPATH=build:packaging $(PYTHON) -m generators
+
+snapshot: tools ## record the settings, commands, metrics and admin API of the release COMMIT, with which a test compares this tree
+	@PYTHONPATH=build $(PYTHON) -m tests.distribution.public_interface $(or $(COMMIT),$(error set COMMIT to the release))
 
 docs: $(TOOLS_STAMP) ## build the documentation site in build/out/docs/site; a broken link is an error
 	@$(PYTHON) build/docs_site.py

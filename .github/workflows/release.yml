@@ -24,7 +24,7 @@ jobs:
       - run: apt-get update && apt-get install -y binutils git make curl debootstrap iproute2
       - uses: actions/checkout@v4
         with:
-          fetch-depth: 0 # make soak NAME=upgrade builds the previous tag
+          fetch-depth: 0 # make soak NAME=upgrade builds the previous release
       - name: The tag is the version
         run: test "$GITHUB_REF_NAME" = "v$(sed -n 's/^__version__.* = "\(.*\)"/\1/p' neuro/__init__.py)"
       - run: git config --global --add safe.directory "$PWD"

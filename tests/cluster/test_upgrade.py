@@ -13,6 +13,7 @@ import os
 import random
 import threading
 import time
+from pathlib import Path
 from typing import TYPE_CHECKING
 
 import pytest
@@ -23,18 +24,21 @@ from neuro.kvstore.replica.feature_versions import FIRST_VERSION, VARIABLE, VERS
 from neuro.testbed.http_client import fetch
 from tests.support.balancer import HOST, Balancer, Page, is_hit, purge, run_balanced_cluster
 from tests.support.node_process import SLOW_POLL_S, ServedNode, wait_until
-from tests.support.program import SOURCES
+from tests.support.program import SOURCES, make_previous_program
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
-    from pathlib import Path
 
     from tests.support.cluster import Cluster
 
 pytestmark = pytest.mark.real_deadlines
 
-OLD_PROGRAM = os.environ.get("NEUROCACHE_OLD_PROGRAM", "")
-OLDER = [OLD_PROGRAM] if OLD_PROGRAM else ["env", f"{VARIABLE}={VERSION - 1}", *SOURCES]
+PREVIOUS_TREE = os.environ.get("PREVIOUS_TREE")
+OLDER = (
+    make_previous_program(Path(PREVIOUS_TREE))
+    if PREVIOUS_TREE
+    else ["env", f"{VARIABLE}={VERSION - 1}", *SOURCES]
+)
 PAUSE_S = 0.02
 """Pause between writes, which leaves CPU time for starting nodes."""
 WRITES_COMPARED = 1_100

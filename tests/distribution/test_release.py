@@ -166,23 +166,27 @@ def test_an_image_is_its_layers_and_how_it_starts(tmp_path: Path) -> None:
         assert layer.getmember("var/lib/neurocache").uid == 65532
 
 
-def test_previous_release_is_built_from_its_tag_or_the_script_fails(tmp_path: Path) -> None:
-    def run(*args: str | Path) -> str:
-        return subprocess.check_output(args, cwd=tmp_path, text=True, timeout=60).strip()
+def test_earlier_commit_is_built_unless_it_has_the_same_program(tmp_path: Path) -> None:
+    def run(*args: str | Path) -> subprocess.CompletedProcess[str]:
+        return subprocess.run(
+            args, cwd=tmp_path, capture_output=True, text=True, timeout=60, check=False
+        )
 
-    def commit(tag: str, recipe: str) -> None:
-        (tmp_path / "Makefile").write_text(f"native:\n\t{recipe}\n")
-        run("git", "add", "Makefile")
+    def commit(file: str, text: str) -> None:
+        (tmp_path / file).write_text(text)
+        run("git", "add", file)
         run("git", "-c", "user.name=a", "-c", "user.email=a@example.org", "commit", "-m", "change")
-        run("git", "tag", tag)
 
-    script = ROOT / "packaging/release/version_before.sh"
+    def build(name: str, target: str = "native") -> subprocess.CompletedProcess[str]:
+        return run("env", f"COMMIT={name}", ROOT / "packaging/release/build_previous.sh", target)
+
     run("git", "init", "--quiet")
-    commit("v0.9.0", "mkdir -p .venv/bin; echo old >.venv/bin/neurocache")
-    assert run(script) == "", "the first release has no predecessor"
-    commit("v0.10.0", "false")
-    assert Path(run(script)).read_text() == "old\n"
-    commit("v0.11.0", "true")
+    commit("Makefile", "native:\n\tcp neuro program\ndeb:\n\tfalse\n")
+    commit("neuro", "old")
+    commit("README.md", "another text")
+    assert "has the same program" in build("HEAD~").stderr
+    assert (build("HEAD~").returncode, build("unknown").returncode) == (1, 1)
+    commit("neuro", "new")
+    assert Path(build("HEAD~").stdout.strip(), "program").read_text() == "old"
     for _ in range(2):  # A failed build must not be reused.
-        with pytest.raises(subprocess.CalledProcessError):
-            run(script)
+        assert "cannot build" in build("HEAD~", "deb").stderr

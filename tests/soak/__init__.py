@@ -11,6 +11,7 @@ Other entry points:
 - `objects`, `join` and `zone` test the object API, node joins and DNS in network namespaces.
 - `operations` stops and pauses nodes, restores and wipes etcd, and checks that nothing is lost.
 - `scaling` removes, adds and rebuilds nodes while clients upload objects.
+- `upgrade` and `package_upgrade` upgrade a cluster and the Debian package from an earlier commit.
 - `etcd_overload` makes 100 members log in to an etcd that has little CPU time.
 
 The KV soak, `objects`, `operations`, `scaling`, `sites` and `stress sharing` accept

@@ -83,13 +83,15 @@ join) # run the guide's `up` and `join` commands in network namespaces, expect H
 dns) # test `up --zone` under a private DNS root with Zonemaster, unbound, BIND, gdnsd and PowerDNS, and fail a node under load (3 minutes); needs root
     PATH=$PATH:/usr/sbin $python -m tests.soak.zone
     ;;
-upgrade) # rolling upgrade under load from the previous release or from OLD=PROGRAM, and one rollback
-    old=${OLD:-$(packaging/release/version_before.sh)}
-    if [[ -n $old ]]; then
-        [[ -x $old ]] || { echo "soak: '$old' is not an executable program" >&2; exit 2; }
-        old=$(realpath "$old")
-    fi
-    NEUROCACHE_OLD_PROGRAM=$old pytest tests/cluster/test_upgrade.py
+upgrade) # upgrade 3 nodes one at a time from the previous release or from COMMIT, under traffic, on Raft and on etcd, and roll one back (10 minutes)
+    tree=$(packaging/release/build_previous.sh native)
+    $python -m tests.soak.upgrade "$tree" ${SOAK_ARGS:-}
+    PREVIOUS_TREE=$tree pytest tests/cluster/test_upgrade.py
+    ;;
+package) # upgrade the Debian package of the previous release or of COMMIT under systemd, without a failed request; needs root
+    tree=$(packaging/release/build_previous.sh deb)
+    packaging/test_programs.sh release
+    $python -m tests.soak.package_upgrade "$tree"/dist/neurocache_*.deb ${SOAK_ARGS:-}
     ;;
 list)
     awk -F'[)] # ' '/^[a-z-]+[)] # / { printf "make soak NAME=%-12s %s\n", $1, $2 }' "$0"

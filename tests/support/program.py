@@ -17,6 +17,12 @@ PROGRAM = shlex.split(os.environ.get("TEST_PROGRAM", "")) or SOURCES
 ONE_FILE = ROOT / "dist" / "neurocache"
 
 
+def make_previous_program(tree: Path) -> list[str]:
+    """Return the command of an earlier build, from the tree that `build_previous.sh` has printed."""
+    # `PYTHONPATH` could make that command import this tree.
+    return ["env", "--unset=PYTHONPATH", str(tree.resolve() / ".venv/bin/neurocache")]
+
+
 def find_single_binary() -> Path:
     """Return the single binary, or skip the test. A test file must import this function by name,
     which makes `file_order` wait until the binary is built.
