@@ -46,6 +46,8 @@ SITES = {
 POSTS = tuple(f"/post-{number}/" for number in range(6))
 """The blog's pages, with a TTL from the origin that outlasts a run."""
 LOGO = "/logo.png"
+NEW_SETTING = {"key": {"ignored_fields": ["timestamp"]}}
+"""Version 0.8 does not know it."""
 EDIT_S = 90
 """The checks promise a minute once they run. The rest is for a node that has just started."""
 SAMPLE_COUNT = 12
@@ -113,7 +115,7 @@ class Run:
         status, headers, body = request(edge, method, path, headers={"Host": host})
         return Reply(status, body, headers.get("cache-status", ""))
 
-    def post(self, node: int, path: str, **document: Any) -> tuple[int, Any]:
+    def post(self, node: int, path: str, /, **document: Any) -> tuple[int, Any]:
         served = self.cluster.nodes[node]
         body, headers = json.dumps(document).encode(), served.read_operator_headers()
         status, _, reply = request(served.admin, "POST", f"/api/v1/{path}", body, headers)
@@ -184,22 +186,41 @@ class Run:
             assert self.send(node, host, written, "POST").status == HTTPStatus.OK
             self.wait_until_current(host, purged, written)
 
+    def wait_for_rollout(self) -> int:
+        """Return the active revision, once all nodes know it and no other is being rolled out."""
+
+        def read_states() -> set[tuple[int, int]]:
+            nodes = self.cluster.nodes.values()
+            histories = [each.get_private_json("/api/v1/config/history") for each in nodes]
+            return {(each["stable"], each["next"]) for each in histories}
+
+        _wait(lambda: [upcoming for _, upcoming in read_states()] == [0], "the rollout ends")
+        return read_states().pop()[0]
+
     def add_site(self, node: int, **settings: Any) -> tuple[str, int, Any]:
         """Return the new site's host, and the response to the change."""
         host = f"site-{next(self._numbers)}.test"
         site = {"hosts": [host], "origins": [self.cluster.origin.url], **settings}
-
-        def read_history() -> Any:
-            return self.cluster.nodes[node].get_private_json("/api/v1/config/history")
-
-        _wait(lambda: not read_history()["next"], "the previous rollout ends")
-        base = read_history()["stable"]
-        return host, *self.post(node, "config/site", base=base, canary_s=0, site=site)
+        base = self.wait_for_rollout()
+        return host, *self.post(node, "config/site", base=base, canary_s=2, site=site)
 
     def check_configuration(self, node: int) -> None:
         host, status, reply = self.add_site(node, recipe="wordpress")
         assert status < HTTPStatus.BAD_REQUEST, reply
         self.wait_until_current(host, "/", deadline_s=60)
+
+    def check_new_setting(self, node: int) -> None:
+        """A revision that the earlier version may not know takes effect on all nodes or on none."""
+        host, *_ = self.add_site(node, **NEW_SETTING)
+        self.wait_for_rollout()
+
+        def list_outcomes() -> set[bool]:
+            return {self.send(each, host, "/").status == HTTPStatus.OK for each in self.cluster.ids}
+
+        _wait(lambda: len(list_outcomes()) == 1, "all nodes or none have the site")
+        is_active = list_outcomes().pop()
+        assert is_active or len(self.upgraded) < len(self.cluster.ids)
+        self.say(f"a revision with a new setting is {'active' if is_active else 'rejected'}")
 
     def check_edits(self) -> None:
         """Edit a post and replace a file, and then change all pages, without telling any node."""
@@ -239,6 +260,7 @@ class Run:
         self.check_sharing(*reversed(pair))
         self.check_private_pages()
         self.check_edits()
+        self.check_new_setting(pair[0])
         for leader in [None] if self.cluster.etcd else pair:
             if leader is not None:
                 self.transfer_leadership(leader)
@@ -293,7 +315,7 @@ def soak(directory: Path, control_plane: str, program: Sequence[str]) -> int:
                 run.check_versions()
             run.upgrade(last)
             run.check_invalidations(last)
-            run.check_configuration(last)
+            run.check_new_setting(last)
         assert not traffic.failures, traffic.failures[:5]
         for node in run.cluster.ids:
             run.check_log(node)
