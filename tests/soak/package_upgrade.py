@@ -44,9 +44,11 @@ class Run:
 
     def _respond(self, sent: RecordedRequest) -> None:
         if sent.target == b"/download":
-            sent.send(b"HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\n/down")
-            self.may_end_download.wait()
-            sent.send(b"load")
+            sent.send(b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n")
+            # Unpacking the package can take longer than a node waits for a silent origin.
+            while not self.may_end_download.wait(1):
+                sent.send(b"1\r\n \r\n")
+            sent.send(b"9\r\n/download\r\n0\r\n\r\n")
         else:
             sent.respond(sent.target, b"Content-Type: text/html", b"Cache-Control: max-age=3600")
 
@@ -58,7 +60,7 @@ class Run:
                 connection.connect()
             connection.request("GET", path, headers={"Host": HOST})
             response = connection.getresponse()
-            assert (response.status, response.read()) == (200, path.encode())
+            assert (response.status, response.read().lstrip()) == (200, path.encode())
             return response.headers["Cache-Status"]
 
     @contextlib.contextmanager
@@ -163,7 +165,11 @@ def main() -> int:
         with network.enter(0):
             origin = stack.enter_context(RecordingOrigin())
             stack.enter_context(host.booted())
-        request_count = upgrade(Run(host, network, origin), options.old, new)
+        try:
+            request_count = upgrade(Run(host, network, origin), options.old, new)
+        except Exception:
+            print(host.read_log())
+            raise
     print(f"PASS: {request_count} requests without a failure")
     return 0
 

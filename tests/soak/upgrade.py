@@ -45,6 +45,8 @@ SITES = {
 """The versions share only the copies of the sites without TTL rules."""
 POSTS = tuple(f"/post-{number}/" for number in range(6))
 """The blog's pages, with a TTL from the origin that outlasts a run."""
+PAGES = tuple(f"/page-{number}/" for number in range(6))
+"""Its pages without a TTL, which a node caches only if it knows that the sitemap lists them."""
 LOGO = "/logo.png"
 NEW_SETTING = {"key": {"ignored_fields": ["timestamp"]}}
 """Version 0.8 does not know it."""
@@ -83,7 +85,10 @@ class Origin:
             self.versions[host, path] += 1
             sent.respond(b"saved")
         elif path == "/sitemap.xml":
-            sent.respond("".join(f"http://{host}{each}\n" for each in ("/", *POSTS)).encode())
+            listed = ("/", *POSTS, *PAGES)
+            sent.respond("".join(f"http://{host}{each}\n" for each in listed).encode())
+        elif path in PAGES:
+            sent.respond(self.render(host, path), html)
         elif path == "/robots.txt":
             sent.respond(b"User-agent: *\n")
         elif path.startswith("/private/"):
@@ -164,6 +169,18 @@ class Run:
                 f"{self.describe(node)} caches {host}{path}",
             )
 
+    def cache_pages_without_ttl(self) -> None:
+        if self.find_watcher() in self.upgraded:
+            self.cache_everywhere(BLOG, *PAGES)
+            return
+        # A watcher of 0.8 does not pass on the sitemap.
+        for node in self.cluster.ids:
+            statuses = [self.send(node, BLOG, path).cache_status for path in PAGES * 4]
+            count = sum("; hit" in each for each in statuses[-len(PAGES) :])
+            self.say(
+                f"{self.describe(node)} has cached {count} of {len(PAGES)} pages without a TTL"
+            )
+
     def wait_until_current(self, host: str, *paths: str, deadline_s: float = 15) -> None:
         """Wait until all nodes serve what the origin has now."""
         end_s = time.monotonic() + deadline_s
@@ -223,10 +240,11 @@ class Run:
         self.say(f"a revision with a new setting is {'active' if is_active else 'rejected'}")
 
     def check_edits(self) -> None:
-        """Edit a post and replace a file, and then change all pages, without telling any node."""
-        post = POSTS[len(self.upgraded)]
-        for name, paths in (("an edit", (post, LOGO)), ("a deployment", ("/", *POSTS))):
+        """Edit two pages and replace a file, and then change all pages, without telling any node."""
+        edited = (POSTS[len(self.upgraded)], PAGES[len(self.upgraded)], LOGO)
+        for name, paths in (("an edit", edited), ("a deployment", ("/", *POSTS, *PAGES))):
             self.cache_everywhere(BLOG, "/", LOGO, *POSTS)
+            self.cache_pages_without_ttl()
             self.origin.versions.update((BLOG, path) for path in paths)
             started_s = time.monotonic()
             self.wait_until_current(BLOG, "/", *paths, deadline_s=EDIT_S)
