@@ -129,9 +129,10 @@ def test_each_node_is_upgraded_and_one_goes_back_under_load(cluster: Cluster) ->
     with balancer.running(2) as seen, writer.running():
         for node in cluster.ids:
             rare = upgrade(cluster, node)
-            check_inherited(nodes[node], rare)
+            if not PREVIOUS_TREE:  # The first start after 0.8 outdates all earlier copies.
+                check_inherited(nodes[node], rare)
+                assert all(is_hit(nodes[node], page) for page in HOT[4:]), "it has what it had"
             purge(cluster, HOT[node])
-            assert all(is_hit(nodes[node], page) for page in HOT[4:]), "it has what it had"
             wait_until_used(cluster, node)
             check_sharing(list(nodes.values()), f"/shared/{node}")
             writer.wait_until_compared()
