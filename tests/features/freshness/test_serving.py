@@ -97,7 +97,8 @@ def test_list_for_other_rules_discards_the_previous_list() -> None:
     site: Any = SimpleNamespace(
         rules=SimpleNamespace(title="site"), stale_rules=SimpleNamespace(digest=1)
     )
-    lists = Lists(engine, lambda: sites, Histories(None, SystemClock()))
+    histories: Any = SimpleNamespace(get=lambda _: SiteHistory())
+    lists = Lists(engine, lambda: sites, histories)
     for digest in (1, 2):
         lists.apply(site, CheckedList(pages=b"page", rules_digest=digest), to_ms(monotonic()))
     assert [each.pages for each in sent] == [b"page", b""]
