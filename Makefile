@@ -280,7 +280,8 @@ generate: $(TOOLS_STAMP) ## update the engine's Python interface, the generated 
 	@$(MAKE) --no-print-directory native
 	@PYTHONPATH=build:packaging $(PYTHON) -m generators
 
-snapshot: tools ## record the settings, commands, metrics and admin API of the release COMMIT, with which a test compares this tree
+# Records the settings, commands, metrics and admin API of the release COMMIT; see docs/development/releases.md.
+snapshot: tools
 	@PYTHONPATH=build $(PYTHON) -m tests.distribution.public_interface $(or $(COMMIT),$(error set COMMIT to the release))
 
 docs: $(TOOLS_STAMP) ## build the documentation site in build/out/docs/site; a broken link is an error

@@ -48,7 +48,7 @@ async def read_reports(data: bytes) -> dict[int, Report]:
         7,
         {"revision": "1"},
         {"candidate_error": 1},
-        {"before": [1, 2, 3]},
+        {"before": [1, "2"]},
         {"before": [-1, 0]},
         {"replay": [["hit", "text", "1", 2, "/"]]},
         {"samples": 0},
