@@ -15,7 +15,8 @@ No data passes through them as a whole, so they are listed by topic:
   loop. `served_directory` decides which files may be published. `own_command` has the command that
   starts this program.
 - This host: `config_paths`, `linux_process`, `local_node_discovery` and `port_owner` find its
-  configuration, processes and ports. `atomic_files` replaces files.
+  configuration, processes and ports. `atomic_files` replaces files, and `stored_format` loads and
+  saves those that have a version.
 - The single binary: `unpacked_program` finds its files, and `ml_runtime_loader` loads the machine
   learning libraries on demand. zig/launcher/unpack_dir.zig removes unused versions.
 - Values: `key_parts` parses a cache key, whose variants and suffixes are in
