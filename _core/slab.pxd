@@ -35,7 +35,8 @@ cdef extern from "neurocache.h" nogil:
 
     ctypedef struct nc_recovery:
         uint64_t objects, bytes, torn, superseded, duration_us
-        uint32_t previous, is_scanning
+        uint16_t previous, discarded
+        uint32_t is_scanning
 
     int NC_GOAL_LATENCY, NC_GOAL_HITS, NC_GOAL_BYTES
     uint32_t NC_SAMPLE_REQUESTS_MAX

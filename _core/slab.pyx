@@ -143,15 +143,14 @@ cdef int check_status(nc_status status, str operation) except -1:
     return 0
 
 
-cdef tuple PREVIOUS = (
-    "none", "clean", "killed", "crashed", "other_schema", "other_layout", "damaged",
-    "clock_back", "gave_up",
-)
+cdef tuple PREVIOUS = ("none", "clean", "killed", "crashed")
+cdef tuple DISCARD_REASONS = ("none", "old_schema", "clock_back")
 
 
 cdef dict recovery_dict(const nc_recovery *recovery):
     cdef dict result = recovery[0]
     result["previous"] = PREVIOUS[recovery.previous]
+    result["discarded"] = DISCARD_REASONS[recovery.discarded]
     result["is_scanning"] = recovery.is_scanning != 0
     return result
 

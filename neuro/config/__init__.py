@@ -18,7 +18,8 @@ In the order in which a setting passes through them:
    change.
 
 `site_edits` edits one site's text. `key_lines` and `rule_sources` find the line of a key or a rule.
-`data_files` declares the files in the data directory.
+`misleading_settings` keeps the revisions of earlier releases valid. `data_files` declares the files
+in the data directory.
 """
 
 from __future__ import annotations

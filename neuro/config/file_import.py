@@ -15,14 +15,13 @@ import json
 from dataclasses import dataclass, field, replace
 from enum import Enum, auto
 from pathlib import Path
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
-from neuro.config.revision import DIRECTORY_NAME, find_file_uses, find_referenced_files
+from neuro.config.data_files import IMPORT_RECORD
+from neuro.config.revision import find_file_uses, find_referenced_files
 
 if TYPE_CHECKING:
     from neuro.config.revision import SharedText
-
-RECORD_FILE_NAME: Final = "imported"
 
 
 @dataclass(frozen=True, slots=True)
@@ -114,11 +113,15 @@ def compare_file(file: str, record: ImportRecord, active: str, *, may_erase: boo
 def read_import_record(data_dir: Path) -> ImportRecord:
     """Return the node's record, or an empty one if it is missing or corrupt."""
     try:
-        data = (data_dir / DIRECTORY_NAME / RECORD_FILE_NAME).read_bytes()
-        record = ImportRecord(*json.loads(data)[: len(ImportRecord._fields)])
-        return record._replace(number=int(record.number), later=tuple(dict(record.later).items()))
-    except OSError, ValueError, TypeError, KeyError:
+        return IMPORT_RECORD.read(IMPORT_RECORD.locate(data_dir), decode_import_record)
+    except OSError, ValueError:
         return ImportRecord()
+
+
+def decode_import_record(content: bytes) -> ImportRecord:
+    """Parse the file that has a node's record. A missing field has its default."""
+    record = ImportRecord(*json.loads(content)[: len(ImportRecord._fields)])
+    return record._replace(number=int(record.number), later=tuple(dict(record.later).items()))
 
 
 def describe_file_error(state: FileState, file: Path | None, number: int) -> str:

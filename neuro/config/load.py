@@ -21,6 +21,8 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+from neuro.config import misleading_settings
+from neuro.config.data_files import REVISION
 from neuro.config.demo_mode import find_demo_errors
 from neuro.config.directories import (
     PERMIT_KEY,
@@ -44,8 +46,6 @@ from neuro.config.overrides import (
 )
 from neuro.config.revision import (
     CERTIFICATES_KEY,
-    DIRECTORY_NAME,
-    SAVED_FILE_NAME,
     SharedText,
     is_shared,
     load_saved_revision,
@@ -146,6 +146,8 @@ class LoadedConfig:
     """How the file related to `shared` when they were merged; `EQUAL` without a revision."""
     overridden: tuple[str, ...] = ()
     """The options of `shared` that a flag or variable sets to another value."""
+    misleading: tuple[str, ...] = ()
+    """The errors that are tolerated in `shared`; see `misleading_settings`."""
     revision_error: ConfigError | None = field(default=None, compare=False)
     """Why the saved revision is unusable. The node starts anyway, so that it can be repaired."""
 
@@ -257,6 +259,9 @@ class _LoadState:
     argument_sites: tuple[SiteConfig, ...] = ()
     has_read_file: bool = False
     skips_sites: bool = False
+    is_stored_revision: bool = False
+    """Whether the text is a revision that some release has already accepted."""
+    misleading: tuple[str, ...] = ()
 
     def set(self, option: Option, value: Any, source: str) -> None:
         self.values[option.path] = value
@@ -326,7 +331,7 @@ def _merge_saved_revision(state: _LoadState, file: Path | None) -> LoadedConfig:
         else:
             _check_origin_of_revision(complete, saved, record)
     if saved is None:
-        is_damaged = os.access(data_dir / DIRECTORY_NAME / SAVED_FILE_NAME, os.F_OK)
+        is_damaged = os.access(REVISION.locate(data_dir), os.F_OK)
         is_new_member = values["cluster.join"] and not record.has_peers
         is_missing = is_damaged or is_new_member or record.has_revision
         return _finish(state, file, None).with_missing_revision(is_missing=is_missing)
@@ -363,7 +368,7 @@ def _check_origin_of_revision(local: _LoadState, saved: SharedText, record: Impo
     url, source = local.values[_ORIGIN_KEY], local.sources[_ORIGIN_KEY]
     if url is None or record.origin in (None, url):
         return
-    revision = _LoadState()
+    revision = _LoadState(is_stored_revision=True)
     _read_document(revision, saved.name, saved.text, saved.locate)
     has_rules = _has_origin_rules(revision) or any(site.is_default for site in revision.sites)
     if not has_rules or revision.values.get(_ORIGIN_KEY) == url:
@@ -419,7 +424,7 @@ def _use_revision(state: _LoadState, shared: SharedText) -> tuple[str, ...]:
     for path in filter(is_shared, state.values.keys() - state.argument_paths):
         del state.values[path], state.sources[path]
     shared, overridden = state.own.attach_files(shared), []
-    cluster_state = _LoadState(errors=state.errors)
+    cluster_state = _LoadState(errors=state.errors, is_stored_revision=shared.number > 0)
     _read_document(cluster_state, shared.name, shared.text, shared.locate)
     if isinstance(paths := cluster_state.values.get(CERTIFICATES_KEY), tuple):
         cluster_state.values[CERTIFICATES_KEY] = shared.attach_certificates(paths)
@@ -440,7 +445,7 @@ def _use_revision(state: _LoadState, shared: SharedText) -> tuple[str, ...]:
             f"be unsafe for {url}; to use them, restart the node without `--origin`"
         )
     state.sites, state.sites_text = cluster_state.sites, cluster_state.sites_text
-    state.sites_source = cluster_state.sites_source
+    state.sites_source, state.misleading = cluster_state.sites_source, cluster_state.misleading
     if state.argument_sites:
         sites = [*state.sites, *state.argument_sites]
         state.sites, errors = read_sites(sites, lambda *_: SITE_FLAG, shared.locate)
@@ -501,7 +506,15 @@ def _finish(
     if error := find_directory_limit_error(config):
         _reject([error])
     return LoadedConfig(
-        config, effective, file, local, shared, state.sites_text, file_state, overridden
+        config,
+        effective,
+        file,
+        local,
+        shared,
+        state.sites_text,
+        file_state,
+        overridden,
+        state.misleading,
     )
 
 
@@ -576,6 +589,11 @@ def _read_document(state: _LoadState, name: str, text: str, locate: PathResolver
             continue
         if section == SITES_KEY:
             state.sites, errors = read_sites(table, where, locate)
+            if errors and state.is_stored_revision:
+                with misleading_settings.tolerate():
+                    sites, remaining = read_sites(table, where, locate)
+                if not remaining:
+                    state.sites, state.misleading, errors = sites, tuple(errors), []
             before, found, _ = f"\n{text}".partition(f"\n[[{SITES_KEY}")
             line = before.count("\n") + 1
             state.sites_source = f"{name}:{line}" if found else name

@@ -21,6 +21,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 import msgpack
 
+from neuro.config.data_files import REVISION
 from neuro.config.file_snapshot import BundledFiles, config_files
 from neuro.config.option_declaration import get_file_use
 from neuro.config.schema import OPTIONS
@@ -41,7 +42,6 @@ FILES_BYTES_MAX: Final = 64 << 20
 """Size limit of all referenced files. A certificate with its chain and key takes 3 to 6 KiB."""
 DIRECTORY_NAME: Final = "config"
 """Subdirectory of the data directory that holds the saved revision and its files."""
-SAVED_FILE_NAME: Final = "revision"
 _FILES_NAME: Final = "files"
 _MISSING_NAME: Final = "missing"
 _LOCAL_OPTION: Final = "cache.object_bytes_max"  # Each node opens its slab with this value.
@@ -383,17 +383,30 @@ class SavedRevision(NamedTuple):
         """Encode the file: a line with the two numbers, and then `packed`."""
         return b"%d %d\n%b" % self
 
+    @classmethod
+    def from_bytes(cls, content: bytes) -> SavedRevision:
+        """Split the file, without checking `packed`. Raises `ValueError`."""
+        line, _, packed = content.partition(b"\n")
+        number, changed_ms = map(int, line.split())
+        return cls(number, changed_ms, packed)
+
+    def save(self, data_dir: Path) -> None:
+        """Durably replace the saved revision, after setting a damaged one aside. This blocks.
+
+        Raises:
+            OSError: The file cannot be written.
+        """
+        file = REVISION.locate(data_dir)
+        REVISION.load(file, lambda content: Revision.from_bytes(self.from_bytes(content).packed))
+        REVISION.write(file, self.to_bytes())
+
 
 def read_saved_revision(data_dir: Path) -> SavedRevision | None:
     """Return the revision that is saved on disk, or None if it is unreadable."""
     try:
-        line, _, packed = (
-            (data_dir / DIRECTORY_NAME / SAVED_FILE_NAME).read_bytes().partition(b"\n")
-        )
-        number, changed_ms = map(int, line.split())
+        return REVISION.read(REVISION.locate(data_dir), SavedRevision.from_bytes)
     except OSError, ValueError:
         return None
-    return SavedRevision(number, changed_ms, packed)
 
 
 def load_saved_revision(data_dir: Path) -> SharedText | None:

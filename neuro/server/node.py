@@ -24,7 +24,7 @@ from neuro.edge.api import session_store
 from neuro.edge.feature import Feature, Features
 from neuro.edge.peers.access_log_relay import serve_log
 from neuro.edge.service import EdgeService
-from neuro.engine.storage.data_format import check_data_format
+from neuro.engine.storage.data_format import check_data_format, raise_data_format
 from neuro.errors import RestartFailed, StartError
 from neuro.server.access_log_controller import AccessLogController
 from neuro.server.assembly import FEATURES, NodeParts, start_features
@@ -189,6 +189,7 @@ class Node(Service):
             if self._link is not None:
                 edge_fds = self._edge.engine.list_listeners()
                 self._link.report_serving(edge=edge_fds, admin=[listener.fileno()])
+            raise_data_format(self._config.node.data_dir)
             yield
 
     async def _acquire_directory(self) -> dict[type[Feature], object]:

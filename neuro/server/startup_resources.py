@@ -14,12 +14,15 @@ import os
 import re
 import resource
 import secrets
+import shutil
 import socket
 import threading
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
 
 from neuro import native
+from neuro.config import data_files
 from neuro.config.cache_sizing import (
     ARENA_FILE_NAME,
     FREE_BYTES_MIN,
@@ -29,14 +32,13 @@ from neuro.config.cache_sizing import (
     read_memory_limit_bytes,
 )
 from neuro.config.sections.https import AUTO, OFF, certificate_names
-from neuro.edge.sites import site_identity
 from neuro.engine.storage import ObjectStore
-from neuro.engine.storage.data_format import LOCK_FILE_NAME, NODE_NAME_FILE_NAME, record_data_format
+from neuro.engine.storage.data_format import LOCK_FILE_NAME, create_data_format
 from neuro.errors import SlabError, SlabFull, StartError
 from neuro.server.auth_token_loader import load_tokens
 from neuro.server.supervisor.channel import Channel, Kind
 from neuro.util import file_status
-from neuro.util.atomic_files import check_free_space, replace_file
+from neuro.util.atomic_files import check_free_space
 from neuro.util.deadlines import scale_deadline
 from neuro.util.fd_limits import (
     ORIGIN_DIVISOR,
@@ -50,6 +52,7 @@ from neuro.util.fd_limits import (
 from neuro.util.linux_process import list_children
 from neuro.util.listener import bind_listener, describe_bind_error
 from neuro.util.service import Service
+from neuro.util.stored_format import set_aside
 from neuro.util.tasks import wait_until
 from neuro.util.units import Address, format_size_bytes
 
@@ -124,7 +127,7 @@ class DataDirectory:
         """
         try:
             self.path.mkdir(mode=0o700, parents=True, exist_ok=True)
-            record_data_format(self.path)
+            create_data_format(self.path)
             self._lock_fd = self._open_lock_file()
             fcntl.flock(self._lock_fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError as error:
@@ -171,12 +174,11 @@ class DataDirectory:
         Raises:
             StartError: The name cannot be written.
         """
-        file = self.path / NODE_NAME_FILE_NAME
+        file = data_files.NODE_NAME.locate(self.path)
         try:
-            name = file.read_text("ascii", "replace").strip() if file_status.exists(file) else ""
-            if re.fullmatch(r"neurocache-[0-9a-f]{16}", name) is None:
+            if (name := data_files.NODE_NAME.load(file, _decode_name)) is None:
                 name = f"neurocache-{secrets.token_hex(8)}"
-                replace_file(file, f"{name}\n".encode(), is_durable=False)
+                data_files.NODE_NAME.write(file, f"{name}\n".encode(), is_durable=False)
         except OSError as error:
             raise StartError(
                 f"cannot store the node's name in `{file}`: {error.strerror}",
@@ -189,6 +191,13 @@ class DataDirectory:
         if self._lock_fd >= 0:
             os.close(self._lock_fd)
             self._lock_fd = -1
+
+
+def _decode_name(content: bytes) -> str:
+    name = content.decode("ascii").strip()
+    if re.fullmatch(r"neurocache-[0-9a-f]{16}", name) is None:
+        raise ValueError("expected `neurocache-` and 16 hexadecimal digits")
+    return name
 
 
 def warn_about_limits(config: Config) -> None:
@@ -338,16 +347,24 @@ def open_store(config: Config, supervisor: Channel | None = None) -> ObjectStore
         _log.info("resizing the cache", extra=sizes)
         if supervisor is not None:
             supervisor.send(Kind.RESIZING)
+    open_file = partial(
+        ObjectStore.open,
+        node.cache_size_bytes,
+        path=str(path),
+        memory_bytes=memory,
+        object_bytes_max=config.cache.object_bytes_max,
+        scrub_bytes_per_s=SCRUB_BYTES_PER_S,
+    )
     try:
         _discard_responses_of_other_origin(config)
         with report_disk_progress(supervisor):
-            return ObjectStore.open(
-                node.cache_size_bytes,
-                path=str(path),
-                memory_bytes=memory,
-                object_bytes_max=config.cache.object_bytes_max,
-                scrub_bytes_per_s=SCRUB_BYTES_PER_S,
-            )
+            try:
+                return open_file()
+            except OSError as error:
+                if error.errno != errno.EUCLEAN:
+                    raise
+            _remove_damaged_cache(path, node.cache_size_bytes)
+            return open_file()
     except SlabFull as error:
         raise StartError(
             f"cannot shrink the cache in `{node.data_dir}` to {size}: {error}",
@@ -355,11 +372,34 @@ def open_store(config: Config, supervisor: Channel | None = None) -> ObjectStore
             f"first, or remove `{path}` to discard all of them",
         ) from error
     except (OSError, MemoryError, SlabError) as error:
+        if isinstance(error, OSError) and error.errno == errno.EPROTO:
+            raise StartError(
+                f"`{path}` was written by a version of NeuroCache with another file layout",
+                hint="the file was not changed; run the version that wrote it, or move the file "
+                "away to start without its uploads and cached responses",
+            ) from error
         raise StartError(
             f"cannot open the {size} cache in `{node.data_dir}`: {error}",
             hint="choose a smaller size with `--cache-size SIZE`, or another directory with "
             "`--data DIR`",
         ) from error
+
+
+def _remove_damaged_cache(path: Path, size_bytes: int) -> None:
+    """Set a damaged cache file aside, or delete it if the disk has no space for another one.
+
+    Raises:
+        OSError: The file cannot be deleted.
+    """
+    reason = "its superblock is corrupt, it is truncated, or 5 processes exited while scanning it"
+    wanted_bytes = size_bytes + size_bytes // SIZE_PER_CHECKSUM_BYTE + FREE_BYTES_MIN
+    # With a symbolic link, the operator has put the cache on another disk.
+    file = path.resolve()
+    if shutil.disk_usage(file.parent).free >= wanted_bytes:
+        set_aside(file, reason)
+    else:
+        file.unlink()
+        _log.warning("damaged cache file deleted", extra={"file": str(file), "reason": reason})
 
 
 def close_store(store: ObjectStore) -> None:
@@ -378,18 +418,24 @@ def _discard_responses_of_other_origin(config: Config) -> None:
     """
     origin, directory = config.origin, config.node.data_dir
     identity = f"format 1\norigin {origin.url or ''}\nhost {origin.host or ''}\n".encode()
-    file = directory / f"{ARENA_FILE_NAME}.identity"
-    is_known = file_status.exists(file)
-    if is_known and file.read_bytes() == identity:
+    file = data_files.ARENA_IDENTITY.locate(directory)
+    saved = data_files.ARENA_IDENTITY.load(file, _check_identity)
+    if saved == identity:
         return
     try:
-        (directory / site_identity.FILE_NAME).unlink(missing_ok=True)
-        replace_file(file, identity)
+        data_files.SITE_IDS.locate(directory).unlink(missing_ok=True)
+        data_files.ARENA_IDENTITY.write(file, identity)
     except OSError as error:
         if error.errno != errno.EROFS:  # The cache starts empty on a read-only file system.
             raise
-    if is_known:
+    if saved is not None:
         _log.warning("cached responses discarded", extra={"reason": "the origin has changed"})
+
+
+def _check_identity(content: bytes) -> bytes:
+    if re.fullmatch(rb"format 1\norigin .*\nhost .*\n", content) is None:
+        raise ValueError("expected the lines `format`, `origin` and `host`")
+    return content
 
 
 # -- Logging of the cache restore. The recovery scan runs in the slab's threads while the node
@@ -406,12 +452,11 @@ class RestoreLogger(Service):
         self._timer: asyncio.TimerHandle | None = None
 
     async def _lifespan(self) -> AsyncIterator[None]:
-        """Log why the previous cache was discarded, or else start polling the recovery scan."""
+        """Log why cached responses are discarded, and start polling the recovery scan."""
         attachment = self._store.restore_status()
-        reason = attachment.drop_reason
-        if reason is not None:
-            _log.warning("cache starting empty", extra={"reason": reason})
-        elif attachment.previous != "none":
+        if (reason := attachment.discard_reason) is not None:
+            _log.warning("cached responses discarded", extra={"reason": reason})
+        if attachment.previous != "none":
             self._poll()
         yield
         if self._timer is not None:

@@ -12,7 +12,7 @@ Queries read both, so the counts stay complete while the disk is full.
 All methods block, and only one thread at a time may call them. Each opens its own connection to the
 file, so an idle node holds no page cache, and a deleted file is created again. Nothing is synced,
 because that would delay the Raft log on the same disk. A file that a power failure has corrupted is
-discarded.
+set aside.
 """
 
 # ruff: noqa: S608 (statements are built from constants, and values are parameters)
@@ -21,14 +21,15 @@ from __future__ import annotations
 import contextlib
 import errno
 import functools
-import logging
 import shutil
 import sqlite3
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple
 
+from neuro.config.data_files import STATISTICS
 from neuro.telemetry.site_metrics import REQUESTS, add_counts
 from neuro.util import file_status
+from neuro.util.stored_format import set_aside
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Mapping, Sequence
@@ -39,7 +40,6 @@ if TYPE_CHECKING:
 MINUTE_S, HOUR_S, DAY_S = 60, 3_600, 86_400
 SPANS: Final = {"hour": 60, "day": 24, "month": 30, "year": 12}
 """Periods per span, including the current one: minutes, hours, days and months in UTC."""
-FILE_NAME: Final = "requests.sqlite"
 FREE_BYTES_MIN: Final = 16 << 20
 """Disk space that the history leaves to the Raft and purge logs."""
 GROUPS_MAX: Final = 200
@@ -75,8 +75,11 @@ _COUNTS_SCHEMA: Final = "".join(
     f"{' INTEGER, '.join(columns)} INTEGER, PRIMARY KEY (span, time_s, name)) WITHOUT ROWID;"
     for table, columns in _COUNT_COLUMNS.items()
 )
+_RATES_SCHEMA: Final = (
+    f"CREATE TABLE IF NOT EXISTS rates (interval_s INTEGER, {' REAL, '.join(RATE_COLUMNS)} REAL);"
+)
 _SCHEMA: Final = f"""{_COUNTS_SCHEMA}
-CREATE TABLE IF NOT EXISTS rates (interval_s INTEGER, {" REAL, ".join(RATE_COLUMNS)} REAL);
+{_RATES_SCHEMA}
 CREATE TABLE IF NOT EXISTS requests (
     time_s INTEGER, kind TEXT, weight INTEGER, site TEXT, client TEXT, agent TEXT, method TEXT,
     url TEXT, status INTEGER, outcome TEXT, reason TEXT, causes TEXT);
@@ -84,6 +87,10 @@ CREATE INDEX IF NOT EXISTS requests_by_kind ON requests (kind, time_s);
 CREATE TABLE IF NOT EXISTS durations (
     period_s INTEGER, time_s INTEGER, site TEXT, duration_us INTEGER, count INTEGER,
     PRIMARY KEY (period_s, time_s, site, duration_us)) WITHOUT ROWID;
+"""
+_VERSION_1_SCHEMA: Final = _SCHEMA.replace(" background_requests REAL,", "")
+"""It differs only in `rates`, which `save_rates` replaces. A node calls that only after it has
+started, so a failed upgrade leaves a file that the old release accepts.
 """
 _KINDS: Final = ("5xx", "4xx", "misses", "other")
 _RANKED: Final = {
@@ -97,7 +104,6 @@ _ESTIMATE: Final = "ifnull(sum(weight), 0), count(*), total(weight * (weight - 1
 """Requests, samples, and the sum of `top_k.estimate_variance`."""
 _IN_SCOPE: Final = "time_s >= :since_s AND time_s < :until_s AND :site IN ('', site)"
 _DAMAGED: Final = ("SQLITE_CORRUPT", "SQLITE_NOTADB")
-_log = logging.getLogger("neuro.server")
 
 Kind = Literal["5xx", "4xx", "misses", "all"]
 Tables = dict[str, list[Any]]
@@ -157,7 +163,7 @@ class HistoryStore:
     """
 
     def __init__(self, data_dir: Path, bytes_max: int, age_s_max: int | None) -> None:
-        self.file = data_dir / FILE_NAME
+        self.file = STATISTICS.locate(data_dir)
         self._bytes_max = bytes_max
         self._age_s_max = age_s_max
         self._unsaved = sqlite3.connect(":memory:", check_same_thread=False)
@@ -246,7 +252,10 @@ class HistoryStore:
         """Replace the stored rates. A row has an interval in seconds, and then `RATE_COLUMNS`."""
         with self._connect() as database:
             self._check_free_space()
-            database.execute("DELETE FROM rates")
+            database.execute("BEGIN")
+            database.execute("DROP TABLE rates")
+            database.execute(_RATES_SCHEMA)
+            database.execute(f"PRAGMA user_version = {STATISTICS.version}")
             database.executemany(f"INSERT INTO rates VALUES (?{',?' * len(RATE_COLUMNS)})", rows)
             database.commit()
 
@@ -255,7 +264,10 @@ class HistoryStore:
         if not file_status.exists(self.file):
             return []
         with self._connect() as database:
-            return database.execute("SELECT * FROM rates ORDER BY rowid").fetchall()
+            stored = {row[1] for row in database.execute("PRAGMA table_info(rates)")}
+            columns = ", ".join(name if name in stored else "0.0" for name in RATE_COLUMNS)
+            statement = f"SELECT interval_s, {columns} FROM rates ORDER BY rowid"
+            return database.execute(statement).fetchall()
 
     def _check_free_space(self) -> None:
         if shutil.disk_usage(self.file).free < FREE_BYTES_MIN:
@@ -285,19 +297,21 @@ class HistoryStore:
                     database.execute(f"PRAGMA {setting}")
                 if not self.file.stat().st_size:
                     database.execute("PRAGMA auto_vacuum = FULL")
+                    database.execute(f"PRAGMA user_version = {STATISTICS.version}")
                 database.executescript(_SCHEMA)
-                if _read_schema(database) != _read_expected_schema():
-                    raise _SchemaMismatch("the tables differ from those of this version")
+                if _read_schema(database) not in _list_known_schemas():
+                    raise _SchemaMismatch("the tables differ from those of all known versions")
                 yield database
         # SQLite quotes a damaged schema in its error message, which Python then fails to decode.
         except (sqlite3.DatabaseError, UnicodeDecodeError) as error:
             is_damaged = isinstance(error, _SchemaMismatch | UnicodeDecodeError)
             if not (is_damaged or getattr(error, "sqlite_errorname", "").startswith(_DAMAGED)):
                 raise
-            self.file.with_name(f"{FILE_NAME}-journal").unlink(missing_ok=True)
-            self.file.unlink(missing_ok=True)
-            _log.warning("damaged traffic statistics deleted", extra={"reason": str(error)})
-            raise sqlite3.DatabaseError(f"the file was damaged, and is deleted: {error}") from error
+            # SQLite would apply the old journal to the next file.
+            if file_status.exists(journal := self.file.with_name(f"{self.file.name}-journal")):
+                set_aside(journal, str(error))
+            set_aside(self.file, str(error))
+            raise sqlite3.DatabaseError(f"the file was damaged, and is renamed: {error}") from error
 
 
 class _SchemaMismatch(sqlite3.DatabaseError):
@@ -309,10 +323,13 @@ def _read_schema(database: sqlite3.Connection) -> list[Any]:
 
 
 @functools.cache
-def _read_expected_schema() -> list[Any]:
-    with contextlib.closing(sqlite3.connect(":memory:")) as database:
-        database.executescript(_SCHEMA)
-        return _read_schema(database)
+def _list_known_schemas() -> list[list[Any]]:
+    schemas = []
+    for statements in (_SCHEMA, _VERSION_1_SCHEMA):
+        with contextlib.closing(sqlite3.connect(":memory:")) as database:
+            database.executescript(statements)
+            schemas.append(_read_schema(database))
+    return schemas
 
 
 def _add_rows(database: sqlite3.Connection, table: str, rows: Iterable[Sequence[Any]]) -> None:

@@ -17,6 +17,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
 from neuro.errors import NeuroCacheError
+from neuro.util import file_status
 from neuro.util.atomic_files import replace_file
 from neuro.util.invariants import check
 
@@ -32,8 +33,8 @@ UNREADABLE_COPIES_MAX: Final = 8
 """Bounds the disk space if a file is damaged repeatedly. The last copy is then replaced, because
 the first ones have the state from before the fault.
 """
-HEAD_BYTES: Final = 128
-"""How much of a file is read to find its version."""
+HEAD_BYTES: Final = 16 << 10
+"""How much of a file is read to find its version. A Raft log first lists up to 64 members."""
 _BEFORE_TAG: Final = rb'(?:[\x91-\x9f](?:[\xa0-\xbf]|\xd9.)|\{\s*"format":\s*")?'
 _CONTENT_ERRORS: Final = (
     *(ValueError, TypeError, LookupError, AttributeError),
@@ -54,9 +55,10 @@ class StoredFormat:
     version: int = 1
     header: bytes | None = None
     """For a binary format without a tag, a regular expression that matches the start of the file.
-    Its group is the version, as a big-endian integer unless `is_little_endian` is set.
+    Its group is the version.
     """
-    is_little_endian: bool = False
+    decode_number: Callable[[bytes], int] = int
+    """Converts the group of `header`. By default, that has decimal digits."""
     bytes_max: int = 128 << 20
     """A larger file is unreadable, which bounds the memory for loading it."""
 
@@ -65,9 +67,13 @@ class StoredFormat:
         """The text with which a file states that it has the current version."""
         return f"neurocache-{self.name}-{self.version}"
 
+    def locate(self, data_dir: Path) -> Path:
+        """Return the path of the only file of this format."""
+        return data_dir / self.pattern
+
     def list_files(self, data_dir: Path) -> list[Path]:
         """Return the files of this format, except temporary ones and those that were set aside."""
-        found = (path for path in data_dir.glob(self.pattern) if os.path.isfile(path))  # noqa: PTH113
+        found = (path for path in data_dir.glob(self.pattern) if file_status.is_file(path))
         return sorted(path for path in found if not is_leftover(path))
 
     def parse_version(self, content: bytes) -> int:
@@ -76,7 +82,7 @@ class StoredFormat:
         if match := re.match(tag, content, re.DOTALL):
             return int(match[1])
         if self.header and (match := re.match(self.header, content, re.DOTALL)):
-            return int.from_bytes(match[1], "little" if self.is_little_endian else "big")
+            return self.decode_number(match[1])
         return 1
 
     def read[T](
@@ -130,7 +136,7 @@ class StoredFormat:
             OSError: The file cannot be written.
         """
         check(self.parse_version(content) == self.version, "a stored file must state its version")
-        path.parent.mkdir(exist_ok=True)
+        path.parent.mkdir(mode=0o700, exist_ok=True)
         replace_file(path, content, is_durable=is_durable)
 
     def save(self, path: Path, content: bytes, *, is_durable: bool = True) -> bool:
@@ -149,8 +155,12 @@ def is_leftover(path: Path) -> bool:
     return is_temporary or UNREADABLE_SUFFIX in path.name
 
 
-def set_aside(path: Path, reason: str) -> Path | None:
+def set_aside(path: Path, reason: str, *, keeps_name: bool = False) -> Path | None:
     """Rename an unreadable file to `NAME.unreadable-N`, and log that.
+
+    Args:
+        keeps_name: Whether the file also keeps its name until it is replaced, because a missing
+            file would hide the damage from the next start.
 
     Returns:
         The new path, or None if the file cannot be renamed, as on a read-only file system.
@@ -160,7 +170,11 @@ def set_aside(path: Path, reason: str) -> Path | None:
     copy = next((each for each in copies if not os.path.lexists(each)), copies[-1])
     fields = {"file": str(path), "reason": reason}
     try:
-        path.replace(copy)
+        if keeps_name:
+            copy.unlink(missing_ok=True)
+            copy.hardlink_to(path)
+        else:
+            path.replace(copy)
     except OSError as error:
         _log.warning("unreadable file ignored", extra=fields | {"rename_error": error.strerror})
         return None

@@ -126,11 +126,13 @@ enum {
     NC_RECOVERY_CLEAN = 1,
     NC_RECOVERY_KILLED = 2,       /* process crash: objects with intact headers are recovered */
     NC_RECOVERY_CRASHED = 3,      /* host crash: each body is verified before it is served */
-    NC_RECOVERY_OTHER_SCHEMA = 4, /* this and all later values: the file was emptied */
-    NC_RECOVERY_OTHER_LAYOUT = 5,
-    NC_RECOVERY_DAMAGED = 6,
-    NC_RECOVERY_CLOCK_BACK = 7,   /* the clock went back, so expired objects would be fresh */
-    NC_RECOVERY_GAVE_UP = 8,      /* five processes in a row died during the recovery scan */
+};
+
+/* Why the recovery scan restores only the uploads. */
+enum {
+    NC_DISCARD_NONE = 0,
+    NC_DISCARD_OLD_SCHEMA = 1,
+    NC_DISCARD_CLOCK_BACK = 2, /* the clock went back, so expired responses would be fresh */
 };
 
 typedef struct nc_recovery {
@@ -139,7 +141,8 @@ typedef struct nc_recovery {
     uint64_t torn;        /* object headers that were only partly written */
     uint64_t superseded;  /* intact objects that had been removed or replaced */
     uint64_t duration_us; /* time spent scanning so far */
-    uint32_t previous;    /* NC_RECOVERY_* */
+    uint16_t previous;    /* NC_RECOVERY_* */
+    uint16_t discarded;   /* NC_DISCARD_* */
     uint32_t is_scanning;
 } nc_recovery;
 

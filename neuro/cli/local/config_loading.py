@@ -56,6 +56,7 @@ def load(args: Sequence[str]) -> LoadedConfig:
     """
     flags, config_file = read_flags(args)
     loaded = load_config(flags, dict(os.environ), config_file=config_file, accepts_site_faults=True)
+    print_warnings(list(loaded.misleading))
     if loaded.revision_error is not None:
         faults = "; ".join(loaded.revision_error.faults)
         print_warnings([f"the node's saved revision is unusable with these settings: {faults}"])

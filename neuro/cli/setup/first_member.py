@@ -29,9 +29,9 @@ from neuro.cluster.lifecycle.raft_control_plane import DIRECTORY_NAME as RAFT_DI
 from neuro.cluster.pki import ca
 from neuro.cluster.pki.key_list import KeyList, describe_certificate, get_key_list_path
 from neuro.cluster.pki.revocation_list import read_certificate
-from neuro.config.file_import import RECORD_FILE_NAME, ImportRecord, OwnText
+from neuro.config.data_files import IMPORT_RECORD
+from neuro.config.file_import import ImportRecord, OwnText
 from neuro.config.revision import (
-    DIRECTORY_NAME,
     Revision,
     SharedText,
     find_referenced_files,
@@ -174,7 +174,7 @@ def adopt(home: Home, host: str, loaded: LoadedConfig, sites: str) -> None:
     if newer and has_flags:
         mode &= ~stat.S_IROTH  # The revision may have secrets.
         record = json.dumps(ImportRecord(digest_settings(newer.text), newer.number))
-        homes.write_file(home.data_dir / DIRECTORY_NAME / RECORD_FILE_NAME, record.encode(), 0o644)
+        homes.write_file(IMPORT_RECORD.locate(home.data_dir), record.encode(), 0o644)
     _finish(home, host, settings, checked, text, mode=mode)
 
 

@@ -9,16 +9,14 @@ from __future__ import annotations
 
 import json
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
-from neuro.util.atomic_files import replace_file
+from neuro.config.data_files import MEMBERS
 
 if TYPE_CHECKING:
     from pathlib import Path
 
     from neuro.raft import Configuration, NodeId
-
-FILE_NAME: Final = "members.json"
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,7 +53,9 @@ class MembershipRecord:
             "bootstrap_id": self.bootstrap_id,
             "peers": self.peers,
         }
-        replace_file(data_dir / FILE_NAME, json.dumps(fields).encode())
+        file = MEMBERS.locate(data_dir)
+        MEMBERS.load(file, _decode)  # This sets a damaged file aside.
+        MEMBERS.write(file, json.dumps(fields).encode())
 
 
 def load_membership_record(data_dir: Path) -> MembershipRecord | None:
@@ -66,10 +66,12 @@ def load_membership_record(data_dir: Path) -> MembershipRecord | None:
         ValueError: The file is damaged.
     """
     try:
-        fields = json.loads((data_dir / FILE_NAME).read_bytes())
-        peers = {int(node): str(address) for node, address in fields["peers"].items()}
-        return MembershipRecord(fields["cluster_id"], fields["node"], fields["bootstrap_id"], peers)
+        return MEMBERS.read(MEMBERS.locate(data_dir), _decode)
     except FileNotFoundError:
         return None
-    except (KeyError, TypeError, AttributeError) as error:
-        raise ValueError(f"missing or invalid field: {error}") from error
+
+
+def _decode(content: bytes) -> MembershipRecord:
+    fields = json.loads(content)
+    peers = {int(node): str(address) for node, address in fields["peers"].items()}
+    return MembershipRecord(fields["cluster_id"], fields["node"], fields["bootstrap_id"], peers)

@@ -16,12 +16,12 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 from neuro.cluster.lifecycle.membership_record import (
-    FILE_NAME,
     MembershipRecord,
     load_membership_record,
 )
 from neuro.cluster.pki.key_list import get_key_list_path
 from neuro.cluster.pki.peer_tls_contexts import find_tls_files
+from neuro.config.data_files import MEMBERS
 from neuro.errors import StartError
 from neuro.kvstore.replica.interfaces import split_member_address
 from neuro.util import file_status
@@ -55,7 +55,7 @@ def find_peers_to_rejoin(config: Config, initial: Configuration) -> dict[NodeId,
         record = load_membership_record(data_dir)
     except (OSError, ValueError) as error:
         raise StartError(
-            f"cannot read `{data_dir / FILE_NAME}`, and the node has no Raft log: {error}",
+            f"cannot read `{MEMBERS.locate(data_dir)}`, and the node has no Raft log: {error}",
             hint="start with `--join --peers ...`, or delete the file if there is no other member",
         ) from error
     if record is None or (record.cluster_id, record.node) != (config.cluster.name, config.node.id):

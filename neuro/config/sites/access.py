@@ -8,6 +8,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
+from neuro.config.misleading_settings import report_key
 from neuro.config.option_declaration import FileUse, option, tables
 from neuro.config.secret import Secret, read_secret
 from neuro.config.sites.conditions import (
@@ -89,12 +90,10 @@ class AccessRule(RequestRule):
     def find_errors(self) -> Iterator[KeyProblem]:
         """Yield (key, message) if the rule would admit every request."""
         if not (self.allow or self.deny or self.allow_methods or self.password_file):
-            yield (
+            yield from report_key(
                 "allow",
-                (
-                    "the rule restricts nothing; list addresses in `allow` or `deny`, or set "
-                    "`allow_methods` or `password_file`"
-                ),
+                "the rule restricts nothing; list addresses in `allow` or `deny`, or set "
+                "`allow_methods` or `password_file`",
             )
 
 
@@ -242,7 +241,8 @@ class SignedConfig:
                 "no signing key is configured; add a `[[site.signed.key]]` with `id` and `file`",
             )
         if (self.key or self.when or self.unless) and not self.paths:
-            yield "paths", "required with `key`, `when` or `unless`; write `/*` for all paths"
+            reason = "required with `key`, `when` or `unless`; write `/*` for all paths"
+            yield from report_key("paths", reason)
         names = [key.id for key in self.key]
         if len(set(names)) != len(names):
             yield "key", "two keys have the same `id`; give each key a unique one"
@@ -306,9 +306,13 @@ class LimitsConfig:
     def find_errors(self) -> Iterator[KeyProblem]:
         """Yield (key, message) for a burst without a rate, which would limit nothing."""
         if self.client_rate is None and self.client_burst != PAGE_LOAD_BURST:
-            yield "client_burst", 'limits nothing without a rate; add `client_rate = "10/s"`'
+            yield from report_key(
+                "client_burst", 'limits nothing without a rate; add `client_rate = "10/s"`'
+            )
         if self.site_rate is None and self.site_burst != SITE_BURST:
-            yield "site_burst", 'limits nothing without a rate; add `site_rate = "100/s"`'
+            yield from report_key(
+                "site_burst", 'limits nothing without a rate; add `site_rate = "100/s"`'
+            )
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -384,7 +388,7 @@ class BodyLimitRule(RequestRule):
     def find_errors(self) -> Iterator[KeyProblem]:
         """Yield (key, message) for a limit of 0, which means no limit in nginx and Apache."""
         if self.bytes_max == 0:
-            yield (
+            yield from report_key(
                 "bytes_max",
                 '0 would reject every body; for no limit, remove the rule or write `"1TiB"`',
             )

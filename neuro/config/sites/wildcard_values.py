@@ -11,6 +11,7 @@ import re
 from dataclasses import replace
 from typing import Final
 
+from neuro.config.misleading_settings import reject_value
 from neuro.config.sites import site_value_types
 from neuro.config.value_types import ValueType
 from neuro.errors import UnitError
@@ -91,7 +92,7 @@ def _single(kind: ValueType, joined_syntax: re.Pattern[str]) -> ValueType:
     def parse(text: str) -> str:
         pattern: str = kind.parse(text)
         if joined_syntax.search(pattern):
-            raise UnitError(
+            reject_value(
                 f"`{text}` would be compared literally, with its separators: use one list item "
                 "for each value, or `*` in place of a separator that is part of the value",
                 text=text,
@@ -104,13 +105,13 @@ def _single(kind: ValueType, joined_syntax: re.Pattern[str]) -> ValueType:
 def _parse_path(text: str) -> str:
     pattern: str = _wildcard(site_value_types.PATH_PATTERN, _REGEX_IN_PATH).parse(text)
     if (found := _PLACEHOLDER.search(pattern)) is not None:
-        raise UnitError(
+        reject_value(
             f"`{text}`: the placeholder `{found[0]}` is not supported; use `*`, "
             "or percent-encode a literal `:`, `{` or `<`",
             text=text,
         )
     if _PATH_WITH_HOST.match(pattern):
-        raise UnitError(
+        reject_value(
             f"`{text}` looks like a URL, but would be compared with the path; remove the host",
             text=text,
         )

@@ -13,12 +13,11 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import json
-import logging
 from functools import partial
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from neuro.config import data_files
 from neuro.edge.origins.health_check import HealthSnapshot
-from neuro.util.atomic_files import replace_file
 from neuro.util.service import Service, run_tasks
 from neuro.util.tasks import finish_in_thread
 
@@ -29,13 +28,11 @@ if TYPE_CHECKING:
     from neuro.edge.origins.origin_set import OriginSet
     from neuro.engine.settings import OriginsSettings, SiteSettings
 
-FILE_NAME: Final = "origin-health"
 SAVE_INTERVAL_S: Final = 0.1
 """The least time between two writes, and so the changes that a crash can lose."""
 POLL_INTERVAL_S: Final = 1.0
 """How often failing origins are read, because the engine does not report a breaker that closes."""
 _NUMBER_MAX: Final = 2**32 - 1
-_log = logging.getLogger("neuro.edge")
 
 
 class _Key(NamedTuple):
@@ -48,7 +45,7 @@ class HealthStore(Service):
     """The state of a node's failing origins. Without `data_dir`, it is kept only in memory."""
 
     def __init__(self, data_dir: Path | None) -> None:
-        self._file = None if data_dir is None else data_dir / FILE_NAME
+        self._file = None if data_dir is None else data_files.ORIGIN_HEALTH.locate(data_dir)
         self._states: dict[_Key, HealthSnapshot] = {}
         self._saved: dict[_Key, HealthSnapshot] = {}
         self._sites: Sequence[SiteSettings] = ()
@@ -61,7 +58,7 @@ class HealthStore(Service):
         if self._file is None:
             yield
             return
-        self._saved = _read(self._file)
+        self._saved = data_files.ORIGIN_HEALTH.load(self._file, _decode) or {}
         self._states = {key: each.after_restart() for key, each in self._saved.items()}
         async with run_tasks(self._run):
             yield
@@ -134,7 +131,9 @@ class HealthStore(Service):
         self._collect()
         if self._file is not None and self._states != self._saved:
             self._saved = dict(self._states)
-            await finish_in_thread(partial(_write, self._file, self._saved))
+            content = json.dumps(list(self._saved.items())).encode()
+            save = partial(data_files.ORIGIN_HEALTH.save, self._file, content, is_durable=False)
+            await finish_in_thread(save)
 
 
 def _list_keys(title: str, settings: OriginsSettings) -> list[_Key]:
@@ -148,24 +147,11 @@ def _find_keys(sites: Sequence[SiteSettings]) -> set[_Key]:
     }
 
 
-def _write(file: Path, states: dict[_Key, HealthSnapshot]) -> None:
-    """Replace the file atomically, without fsync."""
-    try:
-        replace_file(file, json.dumps(list(states.items())).encode(), is_durable=False)
-    except OSError as error:
-        _log.warning(
-            "cannot save origin health", extra={"file": str(file), "reason": error.strerror}
-        )
-
-
-def _read(file: Path) -> dict[_Key, HealthSnapshot]:
-    """Load the file. Origins without a valid entry start healthy."""
-    try:
-        return {
-            _Key(*map(str, key)): HealthSnapshot(*state)
-            for key, state in json.loads(file.read_bytes())
-            if all(0 <= number <= _NUMBER_MAX for number in state)
-            and all(isinstance(number, int) for number in state[:4])
-        }
-    except OSError, ValueError, TypeError:
-        return {}
+def _decode(content: bytes) -> dict[_Key, HealthSnapshot]:
+    """Parse the file. Origins without a valid entry start healthy."""
+    return {
+        _Key(*map(str, key)): HealthSnapshot(*state)
+        for key, state in json.loads(content)
+        if all(0 <= number <= _NUMBER_MAX for number in state)
+        and all(isinstance(number, int) for number in state[:4])
+    }

@@ -13,15 +13,14 @@ from __future__ import annotations
 import contextlib
 import dataclasses
 import json
-import logging
 import secrets
 from collections import defaultdict
 from hashlib import blake2b
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from neuro.config import data_files
 from neuro.config.sites.conditions import Conditions
 from neuro.edge.sites.cache_rules_hash import list_non_default_settings
-from neuro.util.atomic_files import replace_file
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Mapping, Sequence
@@ -30,9 +29,7 @@ if TYPE_CHECKING:
     from neuro.config.sites.conditions import RequestRule
     from neuro.config.sites.schema import SiteConfig
 
-_log = logging.getLogger("neuro.edge")
 
-FILE_NAME: Final = "site-ids.json"
 _ID_MAX: Final = (1 << 32) - 1
 """The engine reserves 0 for the objects of no site."""
 _CLIENT_LISTS: Final = frozenset({"networks", "countries", "asns", "user_agents"})
@@ -178,28 +175,14 @@ class SiteIdFile:
     """The IDs of a node's latest configuration. Without `data_dir`, nothing is saved."""
 
     def __init__(self, data_dir: Path | None) -> None:
-        self._path = None if data_dir is None else data_dir / FILE_NAME
+        self._path = None if data_dir is None else data_files.SITE_IDS.locate(data_dir)
         self._saved: SiteIds | None = None
 
     def load(self) -> SiteIds:
         """Return the saved IDs, or none if the file is missing or corrupt."""
         if self._path is None:
             return {}
-        try:
-            self._saved = {
-                SiteIdentity(name, tuple(hosts), tuple(origins), tuple(rules), may_reject): number
-                for number, name, hosts, origins, rules, may_reject in json.loads(
-                    self._path.read_bytes()
-                )
-                if isinstance(number, int) and 0 < number <= _ID_MAX
-            }
-        except FileNotFoundError:
-            pass
-        except (OSError, ValueError, TypeError) as error:
-            extra = {"path": str(self._path), "reason": str(error)}
-            _log.warning(
-                "cannot read site IDs; cached responses will be fetched again", extra=extra
-            )
+        self._saved = data_files.SITE_IDS.load(self._path, _decode_ids)
         return self._saved or {}
 
     def save(self, ids: SiteIds) -> None:
@@ -208,12 +191,17 @@ class SiteIdFile:
             return
         self._saved = None
         rows = [(number, *site) for site, number in ids.items()]
-        try:
-            replace_file(self._path, json.dumps(rows).encode())
+        if data_files.SITE_IDS.save(self._path, json.dumps(rows).encode()):
             self._saved = ids
-        except OSError as error:
-            extra = {"path": str(self._path), "reason": str(error)}
-            _log.warning("cannot save site IDs; a restart will empty the cache", extra=extra)
-            # The next start must not compare its sites with an older configuration.
-            with contextlib.suppress(OSError):
-                self._path.unlink()
+            return
+        # The next start must not compare its sites with an older configuration.
+        with contextlib.suppress(OSError):
+            self._path.unlink()
+
+
+def _decode_ids(content: bytes) -> SiteIds:
+    return {
+        SiteIdentity(name, tuple(hosts), tuple(origins), tuple(rules), may_reject): number
+        for number, name, hosts, origins, rules, may_reject in json.loads(content)
+        if isinstance(number, int) and 0 < number <= _ID_MAX
+    }

@@ -128,7 +128,8 @@ class ObjectStore:
             InvalidArgument: The arena has fewer than 8 slab pages or more than 32 TiB.
             SlabFull: The file cannot shrink, because its uploads would not fit.
             SlabBusy: Another process is using the file.
-            OSError: The file cannot be created or does not fit on its disk.
+            OSError: The file cannot be created or does not fit on its disk. With EPROTO, it has
+                another format, and with EUCLEAN, it is damaged. It is then unchanged.
             MemoryError: There is no memory for the arena or its tables.
         """
         from neuro.native import Slab  # noqa: PLC0415  (the layer above may run without a slab)

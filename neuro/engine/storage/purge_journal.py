@@ -23,6 +23,7 @@ from typing import TYPE_CHECKING, Final
 from neuro.errors import InvalidArgument, SlabFull
 from neuro.util import file_status
 from neuro.util.atomic_files import replace_file, sync_directory
+from neuro.util.stored_format import set_aside
 
 if TYPE_CHECKING:
     from typing import Self
@@ -82,6 +83,7 @@ class PurgeJournal:
             return
         if self.is_damaged:  # Until `compact`, only the corruption shows that purges are missing.
             self._failure = OSError(errno.EIO, "the purge journal is corrupt")
+            set_aside(path, "the purge journal is corrupt", keeps_name=True)
             return
         sync_directory(path.parent)  # A kill may have interrupted a compaction after its rename.
         self._file.truncate(self._size_bytes)

@@ -120,7 +120,8 @@ class TrainingFeature(Feature):
     async def _lifespan(self) -> AsyncIterator[None]:
         if self.erasure not in self._services:  # Erasures would not reach the saved counts.
             with contextlib.suppress(OSError):
-                (self._directory / TABLE_FILE_NAME).unlink()
+                for file in self._directory.glob(TABLE_FILE_NAME + "*"):
+                    file.unlink()
         async with contextlib.AsyncExitStack() as stack:
             stack.enter_context(self._calls.offer(READ_LEARNING, self.read_learning))
             for service in self._services:

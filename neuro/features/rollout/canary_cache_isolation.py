@@ -13,12 +13,13 @@ from dataclasses import replace
 from operator import attrgetter
 from typing import TYPE_CHECKING, Final
 
+from neuro.config.data_files import CANARY_PURGES
 from neuro.config.option_declaration import CacheEffect, select_by_effect
 from neuro.config.sites.schema import SiteConfig
 from neuro.edge.sites.cache_rules_hash import digest_rules
 from neuro.engine.cache.purge_rule import SELECTORS_MAX, Selector, SelectorKind
 from neuro.util import file_status
-from neuro.util.atomic_files import replace_file
+from neuro.util.stored_format import set_aside
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection
@@ -29,7 +30,6 @@ if TYPE_CHECKING:
 
     Pair = tuple[SiteSettings | None, SiteSettings | None]
 
-PENDING_PURGE_FILE: Final = "pending-purges"
 ACTOR: Final = "revision rollback"
 _get_origin_settings = attrgetter(
     *select_by_effect(SiteConfig, CacheEffect.ORIGIN_REQUEST, CacheEffect.ORIGIN_CONNECTION)
@@ -110,17 +110,25 @@ def make_host_purge_selectors(hosts: Collection[str]) -> list[Selector]:
     return [Selector(SelectorKind.HOST, host.encode("ascii")) for host in sorted(hosts)]
 
 
+def _decode_hosts(content: bytes) -> list[str]:
+    return content.decode("ascii").split()
+
+
 class PendingPurgeList:
     """Persistent list of hosts whose cached objects must be purged if a revision is aborted."""
 
-    def __init__(self, directory: Path, purger: Purger) -> None:
+    def __init__(self, data_dir: Path, purger: Purger) -> None:
         """Load the list, and stop serving the objects of any hosts left by a previous process."""
-        self._file = directory / PENDING_PURGE_FILE
+        self._file = CANARY_PURGES.locate(data_dir)
         self._purger = purger
         self._hosts: list[str] = []
         self._is_due = False
         if file_status.exists(self._file):
-            self._hosts = self._file.read_text("ascii").split()
+            try:
+                self._hosts = CANARY_PURGES.read(self._file, _decode_hosts)
+            except (OSError, ValueError) as error:
+                set_aside(self._file, str(error), keeps_name=True)
+                self._hosts = ["*"]  # Any host may have objects of an aborted revision.
             self.schedule_purge()
 
     async def add(self, hosts: Collection[str]) -> None:
@@ -130,7 +138,7 @@ class PendingPurgeList:
             OSError: The file cannot be written.
         """
         merged = sorted({*self._hosts, *hosts})
-        await asyncio.to_thread(replace_file, self._file, "\n".join(merged).encode("ascii"))
+        await asyncio.to_thread(CANARY_PURGES.write, self._file, "\n".join(merged).encode("ascii"))
         self._hosts = merged
 
     def hide(self, hosts: Collection[str]) -> None:

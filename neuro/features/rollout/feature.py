@@ -86,6 +86,10 @@ class RolloutFeature(Feature):
 
     def _warn_about_sites(self) -> None:
         loaded = self._reloader.loaded
+        for reason in loaded.misleading:
+            _log.warning(
+                "revision has a setting that is no longer accepted", extra={"reason": reason}
+            )
         if loaded.config.lacks_revision:
             faults = loaded.revision_error.faults if loaded.revision_error else ()
             reason = "; ".join(faults) or "the node has no usable copy of the active revision"
@@ -107,7 +111,11 @@ class RolloutFeature(Feature):
             texts.append(f"this node cannot apply the cluster configuration: {revision['error']}")
         if revision and revision["file_error"]:
             texts.append(revision["file_error"])
-        return make_alerts("configuration", (("error", text, _HISTORY_COMMAND) for text in texts))
+        rows = [("error", text, _HISTORY_COMMAND) for text in texts]
+        if misleading := self._reloader.loaded.misleading:
+            text = f"correct this setting, because new revisions reject it: {misleading[0]}"
+            rows.append(("warning", text, "neurocache ctl config get"))
+        return make_alerts("configuration", rows)
 
     def find_lag_warnings(self) -> list[str]:
         return ["config_behind"] if self.commands and self.commands.reconciler.apply_error else []

@@ -17,12 +17,12 @@ from typing import TYPE_CHECKING, Final
 
 from neuro.cluster.system.table import is_cluster_traffic_private
 from neuro.config import revision as revisions
+from neuro.config.data_files import IMPORT_RECORD
 from neuro.config.file_import import (
-    RECORD_FILE_NAME,
     FileState,
     ImportRecord,
+    decode_import_record,
     describe_file_error,
-    read_import_record,
 )
 from neuro.config.file_snapshot import config_files
 from neuro.config.revision import Revision
@@ -31,7 +31,6 @@ from neuro.errors import ConfigError
 from neuro.features.rollout import state_machine
 from neuro.features.rollout.revision_store import pack_revision
 from neuro.features.rollout.state_machine import Entry, State
-from neuro.util.atomic_files import replace_file
 from neuro.util.deadlines import scale_deadline
 
 if TYPE_CHECKING:
@@ -67,7 +66,8 @@ class FileImporter:
         self._reloader, self._store, self._has_peers, self._wake = reloader, store, has_peers, wake
         self._loaded = loaded = reloader.loaded
         self._node = loaded.config.node
-        self.record = read_import_record(self._node.data_dir)
+        self._file = IMPORT_RECORD.locate(self._node.data_dir)
+        self.record = IMPORT_RECORD.load(self._file, decode_import_record) or ImportRecord()
         self._state = State()
         self._active: str | None = None
         self._active_entry: Entry | None = None
@@ -218,10 +218,9 @@ class FileImporter:
         if record == self.record:
             return
         self.record = record
-        file = self._node.data_dir / revisions.DIRECTORY_NAME / RECORD_FILE_NAME
         # After a restart, the history replaces a record that could not be written.
         with contextlib.suppress(OSError):
-            await asyncio.to_thread(replace_file, file, json.dumps(record).encode())
+            await asyncio.to_thread(IMPORT_RECORD.write, self._file, json.dumps(record).encode())
 
     async def _read(self, entry: Entry) -> Revision:
         """Load a revision. A damaged one counts as empty, and the reconciler reports it."""

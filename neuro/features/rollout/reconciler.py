@@ -33,7 +33,6 @@ from neuro.features.rollout.report_exchange import ReportExchange
 from neuro.features.rollout.revision_recovery import RevisionRecovery
 from neuro.features.rollout.revision_store import RevisionStore, write_files
 from neuro.features.rollout.state_machine import Counts, Report
-from neuro.util.atomic_files import replace_file
 from neuro.util.backoff import Backoff
 from neuro.util.deadlines import scale_deadline
 
@@ -108,9 +107,8 @@ class Reconciler:
         self._reloader = parts.reloader
         node = parts.reloader.loaded.config.node
         self._node, self._data_dir = node.id, node.data_dir
-        self._directory = node.data_dir / revisions.DIRECTORY_NAME
         with contextlib.suppress(OSError):  # A node can start on a full disk.
-            self._directory.mkdir(mode=0o700, exist_ok=True)
+            (node.data_dir / revisions.DIRECTORY_NAME).mkdir(mode=0o700, exist_ok=True)
         self.revision_store = RevisionStore(parts.plane.system)
         self.reports = ReportExchange(parts.plane, node.id)
         self._backoff = Backoff(INTERVAL_S, BACKOFF_S_MAX)
@@ -122,9 +120,7 @@ class Reconciler:
         self._recovery = RevisionRecovery(
             self.revision_store, parts.reloader, parts.plane.rewind_alert
         )
-        self._pending_purges = canary_cache_isolation.PendingPurgeList(
-            self._directory, parts.purger
-        )
+        self._pending_purges = canary_cache_isolation.PendingPurgeList(node.data_dir, parts.purger)
         self._recent = RecentRequests(parts.edge.store.find_key)
         self._now_s = asyncio.get_running_loop().time
         self._counts: deque[Counts] = deque([Counts()], maxlen=READINGS_KEPT)
@@ -365,10 +361,8 @@ class Reconciler:
         changed_ms = entry.changed_ms if self._parts.has_peers() else 0
         saved = revisions.SavedRevision(entry.number, changed_ms, packed)
         self._recovery.set_saved(saved)
-        file = self._directory / revisions.SAVED_FILE_NAME
         try:
-            await asyncio.to_thread(self._directory.mkdir, mode=0o700, exist_ok=True)
-            await asyncio.to_thread(replace_file, file, saved.to_bytes())
+            await asyncio.to_thread(saved.save, self._data_dir)
         except OSError as error:
             _log.error(
                 "saving revision to disk failed",

@@ -7,30 +7,33 @@ meant for plain HTTP. A node therefore saves the names for which it has had a ce
 from __future__ import annotations
 
 import contextlib
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
-from neuro.util.atomic_files import replace_file
+from neuro.config.data_files import CERTIFIED_NAMES
 
 if TYPE_CHECKING:
     from collections.abc import Container, Iterable
     from pathlib import Path
 
-FILE_NAME: Final = "certified-names"
-
 
 def read_names(data_dir: Path) -> set[str]:
     """Return the saved names, or none if they are unreadable."""
     try:
-        return set((data_dir / FILE_NAME).read_text("utf-8").split())
+        return CERTIFIED_NAMES.read(CERTIFIED_NAMES.locate(data_dir), _decode)
     except OSError, ValueError:
         return set()
 
 
 def save_names(data_dir: Path, names: Iterable[str]) -> None:
     """Replace the saved names if they have changed, and if the disk allows it."""
-    if (unique := set(names)) != read_names(data_dir):
+    file = CERTIFIED_NAMES.locate(data_dir)
+    if (unique := set(names)) != (CERTIFIED_NAMES.load(file, _decode) or set()):
         with contextlib.suppress(OSError):
-            replace_file(data_dir / FILE_NAME, "\n".join(sorted(unique)).encode())
+            CERTIFIED_NAMES.write(file, "\n".join(sorted(unique)).encode())
+
+
+def _decode(content: bytes) -> set[str]:
+    return set(content.decode().split())
 
 
 def find_covering_name(host: str, names: Container[str]) -> str | None:

@@ -21,8 +21,8 @@ from pathlib import Path
 from typing import Final
 
 import neuro
+from neuro.config import data_files
 from neuro.config.sections.node import default_data_home
-from neuro.engine.storage.data_format import FORMAT_FILE_NAME, NODE_NAME_FILE_NAME
 from neuro.errors import StartError
 from neuro.util.linux_process import Prctl, call_libc, prctl, set_capabilities
 
@@ -113,7 +113,7 @@ def _claim_data_directory(path: Path, user: pwd.struct_passwd, is_restart: bool)
     if is_restart:
         raise StartError(f"node.user: the user does not own `{path}`; stop and start the node")
     names = {each.name for each in path.iterdir()} - {"lost+found"}
-    if names and not names >= {FORMAT_FILE_NAME, NODE_NAME_FILE_NAME}:
+    if names and not names >= {data_files.DIRECTORY.pattern, data_files.NODE_NAME.pattern}:
         raise StartError(
             f"node.user: the data directory `{path}` contains other files, and has another owner",
             hint=f"choose an empty directory, or run `chown -R {user.pw_name}: {path}`",

@@ -3,7 +3,7 @@
 //! This file manages the mapping, the cache file and its lock, and page 0, which holds the
 //! superblock and the removal journal. The first page of each 256 GiB segment holds the size
 //! classes of that segment's pages, so nothing moves when the file grows. A file that cannot be
-//! reused is truncated first, so that none of its old contents can reappear.
+//! reused is left unchanged, because it may have uploads.
 //!
 //! The superblock's size is the valid one. The file is extended before that size rises, and
 //! truncated after it falls, so an interrupted change leaves only an unused tail.
@@ -33,6 +33,7 @@ pub const Arena = struct {
     block: superblock.Superblock,
     /// State in which the file was found when it was opened.
     previous: superblock.PreviousState,
+    discard_reason: superblock.DiscardReason = .none,
     used_end: std.atomic.Value(u32) = .init(1),
     /// Initialized by `manageMemory`.
     residency: Residency = .{},
@@ -43,9 +44,10 @@ pub const Arena = struct {
     pub const OpenError = anonymous_mappings.Error || error{System};
 
     /// Map the file at `path`, or anonymous memory if it is null. On error.System, `errno` receives
-    /// the cause, which is EWOULDBLOCK if another process has locked the file. On a read-only
-    /// file system, the file is not used, and the arena is empty and accepts no fills. A
-    /// reusable file grows to `length`, but keeps its size if it is larger; see `shrink`.
+    /// the cause, which is EWOULDBLOCK if another process has locked the file, EPROTO if it has
+    /// another format, and EUCLEAN if it is damaged. On a read-only file system, the file is not
+    /// used, and the arena is empty and accepts no fills. An existing file grows to `length`, but
+    /// keeps its size if it is larger; see `shrink`.
     pub fn open(
         failpoint: *anonymous_mappings.Failpoint,
         path: ?[*:0]const u8,
@@ -74,8 +76,12 @@ pub const Arena = struct {
         if (self.file < 0) return fail(errno);
         errdefer _ = std.c.close(self.file);
         if (std.c.flock(self.file, std.c.LOCK.EX | std.c.LOCK.NB) != 0) return fail(errno);
-        self.classify();
-        const kept_bytes = if (self.previous.isReusable()) self.block.arena_bytes else 0;
+        self.readSuperblock() catch |reason| {
+            const code: std.c.E = if (reason == error.OtherFormat) .PROTO else .UCLEAN;
+            errno.* = @backingInt(code);
+            return error.System;
+        };
+        const kept_bytes = if (self.previous != .none) self.block.arena_bytes else 0;
         try self.findUsedEnd(kept_bytes / page_bytes, errno);
         try self.mapFile(kept_bytes, @max(length, kept_bytes), errno);
         errdefer anonymous_mappings.unmap(self.bytes);
@@ -83,7 +89,7 @@ pub const Arena = struct {
         const is_current = self.previous == .clean or self.previous == .killed;
         self.checksums = .open(name, self.bytes.len, if (is_current) self.block.stamp() else null);
         errdefer self.checksums.close();
-        if (self.previous.isReusable()) self.block.takeOver(self.previous);
+        if (self.previous != .none) self.block.takeOver(self.previous);
         // Write both copies, so that a stale clean-shutdown copy cannot be the only survivor.
         self.heartbeat(self.block.generation);
         try self.commit(errno);
@@ -92,25 +98,35 @@ pub const Arena = struct {
 
     /// Read the superblock and set `previous`. Uses pread, because touching the mapping of a
     /// truncated file would raise SIGBUS.
-    fn classify(self: *Arena) void {
-        var area: [superblock.area_bytes]u8 = @splat(0);
-        const size: u64 = @intCast(@max(0, std.c.lseek(self.file, 0, std.c.SEEK.END)));
-        if (size == 0) return;
-        self.previous = .damaged;
-        if (size < page_bytes) return;
-        var read: usize = 0;
-        while (read < area.len) {
-            const count = std.c.pread(self.file, area[read..].ptr, area.len - read, @intCast(read));
-            if (count <= 0) return;
-            read += @intCast(count);
-        }
+    fn readSuperblock(self: *Arena) superblock.Unusable!void {
+        if (try self.isBlank()) return;
+        var area: [superblock.area_bytes]u8 = undefined;
+        if (std.c.pread(self.file, &area, area.len, 0) != area.len) return error.Damaged;
         var shift: superblock.Shift = .{};
-        const found = superblock.Superblock.read(&area, &shift) orelse return;
-        self.previous = found.classify(shift);
+        var found = superblock.Superblock.read(&area, &shift) orelse return error.Damaged;
+        try found.checkUsable();
+        const size: u64 = @intCast(@max(0, std.c.lseek(self.file, 0, std.c.SEEK.END)));
         const is_complete = found.arena_bytes <= @min(size, bytes_max) and
             found.arena_bytes >= page_bytes and found.arena_bytes % page_bytes == 0;
-        if (self.previous.isReusable() and !is_complete) self.previous = .damaged;
-        if (self.previous.isReusable()) self.block = found;
+        if (!is_complete) return error.Damaged;
+        self.previous = found.classify();
+        self.discard_reason = found.checkResponses(shift);
+        self.block = found;
+    }
+
+    /// Whether the file is new, or its creation was interrupted: it has only zeros up to the end of
+    /// its first data page.
+    fn isBlank(self: *const Arena) error{Damaged}!bool {
+        var buffer: [superblock.area_bytes]u8 = undefined;
+        var offset: i64 = 0;
+        while (offset < 2 * page_bytes) {
+            const count = std.c.pread(self.file, &buffer, buffer.len, offset);
+            if (count < 0) return error.Damaged;
+            if (count == 0) break;
+            if (!std.mem.allEqual(u8, buffer[0..@intCast(count)], 0)) return false;
+            offset += count;
+        }
+        return true;
     }
 
     /// Find the last of the file's pages that has a class. Reads 1 byte per unused page.

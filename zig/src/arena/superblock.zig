@@ -2,6 +2,10 @@
 //!
 //! Two checksummed copies are written alternately, so a crash during a write leaves the other
 //! intact.
+//!
+//! Uploads exist only in this file, so it has two versions. Raising `schema` discards the cached
+//! responses, and keeps the uploads. `layout` covers what is needed to find an upload, and a file
+//! with another layout is not opened. The positions of the superblock's first fields never change.
 
 const std = @import("std");
 const c = @import("c");
@@ -11,12 +15,15 @@ const Object = @import("object_layout.zig").Object;
 const wall_clock_offset = @import("../wall_clock_offset.zig");
 
 const magic: u64 = 0x314245_4152434e; // "NCRAEB1" in memory order
+/// Mirrored in neuro/config/data_files.py.
 const schema: u32 = 7;
+/// Replaces the schema of a file whose cached responses are unusable, until a scan has removed them.
+const schema_discarded: u32 = 0;
 pub const spacing = 4096;
 pub const area_bytes = 2 * spacing;
-/// If the clock went back further than this, expired objects would be fresh, so all are dropped.
+/// If the clock went back further than this, expired responses would be fresh, so all are dropped.
 const clock_tolerance_s = 60;
-/// A file is discarded after this many unfinished recovery scans (a bad sector or a bug).
+/// A file counts as damaged after this many unfinished recovery scans (a bad sector or a bug).
 const attempts_max = 5;
 /// Generation increments at startup. The first exceeds the fills between two heartbeats; the second
 /// covers a host crash, which loses about 30 s of heartbeats.
@@ -33,22 +40,19 @@ pub const State = enum(u32) {
 };
 
 /// State in which the cache file was found when it was opened. Mirrored in neurocache.h.
-pub const PreviousState = enum(u32) {
+pub const PreviousState = enum(u16) {
     /// A new file or an anonymous arena.
     none = 0,
     clean = 1,
     killed = 2,
     crashed = 3,
-    other_schema = 4,
-    other_layout = 5,
-    damaged = 6,
-    clock_back = 7,
-    gave_up = 8,
-
-    pub fn isReusable(self: PreviousState) bool {
-        return self == .clean or self == .killed or self == .crashed;
-    }
 };
+
+/// Why the cached responses in a file are discarded. Mirrored in neurocache.h.
+pub const DiscardReason = enum(u16) { none = 0, old_schema = 1, clock_back = 2 };
+
+/// Why a file cannot be opened.
+pub const Unusable = error{ OtherFormat, Damaged };
 
 pub const Superblock = extern struct {
     magic: u64 = magic,
@@ -116,16 +120,34 @@ pub const Superblock = extern struct {
         return best;
     }
 
-    /// Classify the file for a process that starts now.
-    pub fn classify(self: *const Superblock, shift: Shift) PreviousState {
-        if (self.schema != schema) return .other_schema;
-        if (self.layout != layoutChecksum()) return .other_layout;
-        if (self.written_s > wallSeconds() + clock_tolerance_s or
-            !wall_clock_offset.adopt(shift.read()))
-        {
-            return .clock_back;
+    /// Fail if this version cannot safely read the file's uploads.
+    pub fn checkUsable(self: *const Superblock) Unusable!void {
+        if (self.schema > schema or self.layout != layoutChecksum()) return error.OtherFormat;
+        if (self.attempts >= attempts_max) return error.Damaged;
+    }
+
+    /// Adopt the file's clock offset, and mark its cached responses if they must be discarded.
+    pub fn checkResponses(self: *Superblock, shift: Shift) DiscardReason {
+        const is_adopted = wall_clock_offset.adopt(shift.read());
+        if (!is_adopted or self.written_s > wallSeconds() + clock_tolerance_s) {
+            self.schema = schema_discarded;
         }
-        if (self.attempts >= attempts_max) return .gave_up;
+        if (self.schema == schema_discarded) return .clock_back;
+        return if (self.hasUnusableResponses()) .old_schema else .none;
+    }
+
+    /// Whether the recovery scan must restore only the uploads.
+    pub fn hasUnusableResponses(self: *const Superblock) bool {
+        return self.schema != schema;
+    }
+
+    /// Record that the removal of the unusable responses is durable.
+    pub fn finishDiscard(self: *Superblock) void {
+        self.schema = schema;
+    }
+
+    /// Return how the previous process has left the file.
+    pub fn classify(self: *const Superblock) PreviousState {
         if (self.is_suspect != 0) return .crashed;
         const boot_id = bootId();
         const is_same_boot = std.mem.eql(u64, &boot_id, &self.boot_id) and

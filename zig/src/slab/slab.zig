@@ -245,10 +245,10 @@ pub const Slab = struct {
                 errno,
             );
         }
-        if (self.arena.previous.isReusable() and self.arena.previous != .clean) {
+        if (self.arena.previous != .none and self.arena.previous != .clean) {
             self.journal.removed.recordAll();
         }
-        if (self.arena.previous.isReusable()) try recovery_scan.prepare(self, &self.failpoint);
+        if (self.arena.previous != .none) try recovery_scan.prepare(self, &self.failpoint);
     }
 
     /// Close and free the slab. Fails with error.Busy while an object is pinned, a fill is open or

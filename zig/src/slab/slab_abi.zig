@@ -68,7 +68,8 @@ pub const RecoveryReport = extern struct {
     torn: u64,
     superseded: u64,
     duration_us: u64,
-    previous: u32,
+    previous: u16,
+    discarded: u16,
     is_scanning: u32,
 };
 
@@ -422,6 +423,7 @@ export fn nc_slab_read_recovery(slab: *Slab, out: *RecoveryReport) void {
         else
             sys.monotonicMicroseconds() - self.started_us,
         .previous = @backingInt(slab.arena.previous),
+        .discarded = @backingInt(slab.arena.discard_reason),
         .is_scanning = @intFromBool(!is_done),
     };
 }

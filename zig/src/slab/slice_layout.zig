@@ -23,6 +23,13 @@ const key_name = "6::slice";
 const meta_version = 5;
 const meta_layout_index = 15;
 
+/// Whether these bytes start like a `Metadata` of another version. Other metadata is opaque.
+pub fn isOfOtherVersion(meta: []const u8) bool {
+    var reader = msgpack.Reader{ .rest = meta };
+    if ((reader.arrayLength() catch return false) <= meta_layout_index) return false;
+    return (reader.number() catch return false) != meta_version;
+}
+
 pub const Layout = struct {
     total_bytes: u64,
     slice_bytes: u64,

@@ -7,23 +7,16 @@ or unusable, the node starts with full budgets and without view counts.
 
 from __future__ import annotations
 
-import logging
 from math import isfinite
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
 import msgpack
 
-from neuro.util.atomic_files import replace_file
+from neuro.config.data_files import CHECKS
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
     from pathlib import Path
-
-_log = logging.getLogger("neuro.edge")
-
-FILE_NAME: Final = "checks"
-FORMAT: Final = "neurocache-checks-3"
-FILE_BYTES_MAX: Final = 128 << 20
 
 
 class SavedSite(NamedTuple):
@@ -46,27 +39,27 @@ def load_sites(directory: Path) -> dict[str, SavedSite]:
     """Read the saved state of each site's background checks, by site name. The result is empty if
     the file is missing, or if it is unusable, which is logged.
     """
-    try:
-        with (directory / FILE_NAME).open("rb") as file:
-            name, rows = msgpack.unpackb(file.read(FILE_BYTES_MAX))
-        if name != FORMAT:
-            raise ValueError(f"expected the format `{FORMAT}`")
-        return {site: _validate(SavedSite(*row)) for site, row in rows.items()}
-    except FileNotFoundError:
-        pass
-    except (OSError, ValueError, TypeError, AttributeError) as error:
-        _log.warning("saved background checks ignored", extra={"reason": str(error)})
-    return {}
+    return CHECKS.load(CHECKS.locate(directory), _decode, {2: _decode_version_2}) or {}
 
 
 def save_sites(directory: Path, sites: dict[str, SavedSite]) -> None:
     """Replace the file with the state of each site's background checks. This does blocking I/O. A
     failure is logged and not raised.
     """
-    try:
-        replace_file(directory / FILE_NAME, msgpack.packb((FORMAT, sites)), is_durable=False)
-    except OSError as error:
-        _log.warning("background checks not saved", extra={"reason": str(error)})
+    CHECKS.save(CHECKS.locate(directory), msgpack.packb((CHECKS.tag, sites)), is_durable=False)
+
+
+def _decode(content: bytes) -> dict[str, SavedSite]:
+    _tag, rows = msgpack.unpackb(content)
+    return {site: _validate(SavedSite(*row)) for site, row in rows.items()}
+
+
+def _decode_version_2(content: bytes) -> dict[str, SavedSite]:
+    _tag, rows = msgpack.unpackb(content)
+    return {
+        site: _validate(SavedSite(fill, variant, demand))
+        for site, (fill, _base, variant, demand) in rows.items()
+    }
 
 
 def _validate(site: SavedSite) -> SavedSite:

@@ -16,8 +16,8 @@ from os.path import commonprefix
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from neuro.cluster.metadata import owners
+from neuro.config.data_files import APPLIED_ERASURES
 from neuro.errors import NeuroCacheError
-from neuro.util.atomic_files import replace_file
 from neuro.util.service import Service, run_tasks
 
 if TYPE_CHECKING:
@@ -123,7 +123,8 @@ class ErasureSync(Service):
             if applied != saved:
                 self._done.difference_update(saved)  # Some may have left the table.
                 self._done.update(applied)
-                await asyncio.to_thread(self._save, applied)
+                content = " ".join(applied).encode()
+                await asyncio.to_thread(APPLIED_ERASURES.save, self._file, content)
                 saved = applied
             await self._has_changed.wait()
 
@@ -138,18 +139,8 @@ class ErasureSync(Service):
         """Read from disk the IDs of the requests to erase learned URLs that this node has
         applied.
         """
-        try:
-            text = await asyncio.to_thread(self._file.read_text, "latin-1")
-        except OSError:
-            return set()  # Applying a request twice is harmless.
-        return set(text.split())
-
-    def _save(self, applied: set[str]) -> None:
-        try:
-            self._file.parent.mkdir(exist_ok=True)
-            replace_file(self._file, " ".join(applied).encode())
-        except OSError as error:
-            _log.warning("applied erasures not saved", extra={"reason": str(error)})
+        text = await asyncio.to_thread(APPLIED_ERASURES.load, self._file, bytes.decode)
+        return set((text or "").split())  # Applying a request twice is harmless.
 
 
 def _decode(value: bytes) -> list[Erasure]:

@@ -20,8 +20,10 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgpack
 
+from neuro.config.data_files import COUNTS
 from neuro.util.atomic_files import replacing_file
 from neuro.util.service import Service
+from neuro.util.stored_format import set_aside
 from neuro.util.tasks import finish_in_thread, run_in_slices
 
 if TYPE_CHECKING:
@@ -38,7 +40,6 @@ URLS_MAX: Final = 65_536
 """The number of URLs whose click counts are saved to disk. If the predictor knows more, only the
 most visited ones are saved.
 """
-BYTES_MAX: Final = 256 << 20
 SAVE_S_MIN: Final = 2.0
 SAVE_S_MAX: Final = 600.0
 SAVED_BYTES_PER_S: Final = 2_000
@@ -46,7 +47,7 @@ SAVED_BYTES_PER_S: Final = 2_000
 kB is saved every 100 s, so a crash loses at most the counts of that time.
 """
 URLS_AT_ONCE: Final = 128
-_TAG: Final = b"neurocache-counts-1\n"
+_TAG: Final = f"{COUNTS.tag}\n".encode()
 _TIME_STEP_S: Final = 600
 _NUMBER_MAX: Final = 1e15
 _ITEMS_MAX: Final = 128
@@ -71,19 +72,17 @@ class TableFile(Service):
 
     async def load(self) -> None:
         """Load the predictor's click counts from disk, unless that has been done. An unusable file
-        is logged, and replaced at the next save.
+        is set aside.
         """
         async with self._lock:
             if self._file is None or self.is_loaded:
                 return
+            body = await asyncio.to_thread(COUNTS.load, self._file, _decode_body)
             try:
-                body = await asyncio.to_thread(_read_body, self._file)
-                await self._restore(body)
-            except FileNotFoundError:
-                pass
-            except (OSError, ValueError) as error:
+                await self._restore(body or b"")
+            except ValueError as error:
                 self.is_unsaved = True
-                _log.warning("saved counts ignored", extra={"reason": str(error)})
+                set_aside(self._file, str(error))
             self.is_loaded = True
 
     async def save(self) -> bool:
@@ -125,9 +124,11 @@ class TableFile(Service):
         if found:
             self.is_unsaved = True
         is_saved = await self.save()
-        if not is_saved and self._file is not None:
-            for file in self._file.parent.glob(FILE_NAME + "*"):  # Including a partial one.
-                file.unlink()
+        if self._file is not None:
+            # Files that were set aside may also have these URLs.
+            for file in self._file.parent.glob(FILE_NAME + "*"):
+                if file != self._file or not is_saved:
+                    file.unlink()
         return len(found)
 
     async def _write(self, file: Path) -> int:
@@ -171,7 +172,7 @@ class TableFile(Service):
         by_saved_id: dict[int, Url] = {}
         for restore in (self._restore_url, self._restore_counts):
             rows = msgpack.Unpacker(
-                io.BytesIO(body), max_array_len=_ITEMS_MAX, max_buffer_size=BYTES_MAX
+                io.BytesIO(body), max_array_len=_ITEMS_MAX, max_buffer_size=COUNTS.bytes_max
             )
             try:
                 await run_in_slices(restore(row, by_saved_id) for row in rows)
@@ -217,11 +218,10 @@ def _make_header(checksum: int) -> bytes:
     return _TAG + checksum.to_bytes(4)
 
 
-def _read_body(file: Path) -> bytes:
-    with file.open("rb") as stream:
-        header = stream.read(len(_make_header(0)))
-        body = stream.read(BYTES_MAX)
-    if header != _make_header(zlib.crc32(body)):
+def _decode_body(content: bytes) -> bytes:
+    header_bytes = len(_make_header(0))
+    body = content[header_bytes:]
+    if content[:header_bytes] != _make_header(zlib.crc32(body)):
         raise ValueError("wrong format tag or checksum")
     return body
 

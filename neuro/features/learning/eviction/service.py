@@ -16,8 +16,8 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from neuro import native
+from neuro.config.data_files import EVICTION_WEIGHTS
 from neuro.errors import InvalidArgument
-from neuro.util.atomic_files import replace_file
 from neuro.util.tasks import finish_in_thread
 
 if TYPE_CHECKING:
@@ -26,7 +26,6 @@ if TYPE_CHECKING:
 
 _log = logging.getLogger("neuro.learning")
 
-FILE_NAME: Final = "eviction-weights"
 """The file in the data directory that holds the fine-tuned weights of the eviction policy, followed
 by their SHA-256 digest.
 """
@@ -55,7 +54,6 @@ BLOCK_REQUESTS: Final = 250
 """The two eviction policies are compared on blocks of at most this many sampled requests. The
 differences per block give the standard error of the comparison.
 """
-_FILE_BYTES_MAX: Final = 1 << 16
 _DIGEST_BYTES: Final = 32
 _US_PER_S: Final = 1_000_000
 
@@ -141,13 +139,13 @@ class EvictionService:
 
     def __init__(self, config: Config, slab: native.Slab) -> None:
         self._slab = slab
-        self._file = config.node.data_dir / FILE_NAME
+        self._file = EVICTION_WEIGHTS.locate(config.node.data_dir)
         self._comparison: _Comparison | None = None
         self._saved_s = 0.0
         self._is_losing = False
-        self.is_fine_tuned = False
-        self.load_error = ""
-        self._weights = self._load()
+        saved = EVICTION_WEIGHTS.load(self._file, _decode)
+        self.is_fine_tuned = saved is not None
+        self._weights = saved or native.pretrained_eviction_weights()
         self.configure(config)
 
     def configure(self, config: Config) -> None:
@@ -223,10 +221,9 @@ class EvictionService:
         """
         _check(weights)
         data = weights + hashlib.sha256(weights).digest()
-        await finish_in_thread(partial(replace_file, self._file, data))
+        await finish_in_thread(partial(EVICTION_WEIGHTS.write, self._file, data))
         self._weights = weights
         self.is_fine_tuned = True
-        self.load_error = ""
         self._apply()
 
     def describe(self) -> EvictionPolicy:
@@ -258,7 +255,7 @@ class EvictionService:
             "decisions": sum(state["lease_counts"]) + state["rejection_count"],
             "saved_s": round(self._saved_s, 3),
             "is_active": self.is_actor_in_effect,
-            "note": self.load_error or note,
+            "note": note,
         }
 
     def _choose_policy(self, comparison: _Comparison) -> None:
@@ -277,23 +274,6 @@ class EvictionService:
     def _apply(self) -> None:
         if not self._slab.closed:
             self._slab.set_policy(self.goal, self.weights if self.is_actor_in_effect else None)
-
-    def _load(self) -> bytes | None:
-        try:
-            with self._file.open("rb") as file:
-                weights = _decode(file.read(_FILE_BYTES_MAX))
-        except FileNotFoundError:
-            return native.pretrained_eviction_weights()
-        except (OSError, InvalidArgument) as error:
-            reason = error.strerror if isinstance(error, OSError) else error.message
-            self.load_error = (
-                f"cannot load `{FILE_NAME}` in the data directory, so the formula decides: "
-                f"{reason}; delete the file and restart the node"
-            )
-            _log.warning("eviction weights ignored", extra={"reason": self.load_error})
-            return None
-        self.is_fine_tuned = True
-        return weights
 
 
 def _choose_shift(object_count: int) -> int:

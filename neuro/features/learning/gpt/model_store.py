@@ -19,6 +19,7 @@ from neuro.features.learning.gpt.model_file import (
     hash_model,
 )
 from neuro.util.atomic_files import replace_file
+from neuro.util.stored_format import set_aside
 
 _ACTIVE: Final = "active"
 _NAME: Final = re.compile(r"[0-9a-f]{64}")
@@ -37,6 +38,12 @@ class ModelStore:
     def add(self, model: bytes) -> str:
         """Store a model file, delete the oldest beyond `FILES_MAX`, and return its name."""
         name = hash_model(model)
+        try:
+            self.read(name)
+        except ModelInvalid as error:
+            set_aside(self.locate(name), error.message)
+        except FileNotFoundError:
+            pass
         self._write(name + SUFFIX, model)
         files = sorted(self._list_files(), key=lambda file: file.stat().st_mtime, reverse=True)
         for file in files[FILES_MAX:]:

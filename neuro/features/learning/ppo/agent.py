@@ -13,9 +13,9 @@ import logging
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
+from neuro.config.data_files import POLICY
 from neuro.engine.cpu_budget import CpuBudget, Level
 from neuro.features.learning.ppo.learner import Learner
-from neuro.util.atomic_files import replace_file
 from neuro.util.service import Service, run_tasks
 from neuro.util.tasks import finish_in_thread
 
@@ -33,9 +33,6 @@ if TYPE_CHECKING:
 
 _log = logging.getLogger("neuro.learning")
 
-FILE_NAME: Final = "policy.json"
-FORMAT: Final = "neurocache-policy-1"
-FILE_BYTES_MAX: Final = 1 << 20
 SAVE_INTERVAL_S: Final = 60.0
 
 
@@ -44,7 +41,7 @@ def encode_weights(states: dict[str, Any]) -> bytes:
 
     `states` has the result of `Learner.export` for each decision, by the decision's name.
     """
-    return json.dumps({"format": FORMAT, "decisions": states}).encode()
+    return json.dumps({"format": POLICY.tag, "decisions": states}).encode()
 
 
 def decode_weights(data: bytes) -> dict[str, Any]:
@@ -53,16 +50,11 @@ def decode_weights(data: bytes) -> dict[str, Any]:
     Raises:
         ValueError: `data` is not such a file.
     """
-    if len(data) > FILE_BYTES_MAX:
-        raise ValueError(f"the file is larger than {FILE_BYTES_MAX} bytes")
-    try:
-        document = json.loads(data)
-    except RecursionError as error:
-        raise ValueError("the JSON is nested too deeply") from error
-    is_known = isinstance(document, dict) and document.get("format") == FORMAT
+    document = json.loads(data)
+    is_known = isinstance(document, dict) and document.get("format") == POLICY.tag
     states = document.get("decisions") if is_known else None
     if not isinstance(states, dict):
-        raise ValueError(f"expected a JSON object in the format `{FORMAT}`")
+        raise ValueError(f"expected a JSON object in the format `{POLICY.tag}`")
     return states
 
 
@@ -73,10 +65,11 @@ class OnlineAgent(Service):
 
     def __init__(self, data_dir: Path | None, cpu: CpuBudget | None = None) -> None:
         self._cpu = cpu or CpuBudget()
-        self._file = None if data_dir is None else data_dir / FILE_NAME
+        self._file = None if data_dir is None else POLICY.locate(data_dir)
         self._learners: dict[str, Learner] = {}
         self._mode: Mode = "auto"
-        self._saved = self._load()
+        saved = None if self._file is None else POLICY.load(self._file, decode_weights)
+        self._saved = saved or {}
         self._save_lock = asyncio.Lock()
 
     def learner(self, decision: Decision) -> Learner:
@@ -129,12 +122,7 @@ class OnlineAgent(Service):
             states = self._saved | {each.decision.name: each.export() for each in trained}
             if self._file is None or states == self._saved:
                 return
-            try:
-                await finish_in_thread(partial(replace_file, self._file, encode_weights(states)))
-            except OSError as error:
-                fields = {"file": str(self._file), "reason": str(error)}
-                _log.warning("policy weights not saved", extra=fields)
-            else:
+            if await finish_in_thread(partial(POLICY.save, self._file, encode_weights(states))):
                 self._saved = states
 
     def _create_learner(self, decision: Decision) -> Learner:
@@ -147,29 +135,14 @@ class OnlineAgent(Service):
             try:
                 learner.restore(self._saved[decision.name])
             except ValueError as error:
-                self._log_unusable(f"{decision.name}: {error}")
+                fields = {"file": str(self._file), "reason": f"{decision.name}: {error}"}
+                _log.warning("saved policy weights ignored", extra=fields)
         return learner
 
     async def _run(self) -> None:
         while True:
             await asyncio.sleep(SAVE_INTERVAL_S)
             await self.save()
-
-    def _load(self) -> dict[str, Any]:
-        if self._file is None:
-            return {}
-        try:
-            with self._file.open("rb") as file:
-                return decode_weights(file.read(FILE_BYTES_MAX + 1))
-        except FileNotFoundError:
-            pass
-        except (OSError, ValueError) as error:
-            self._log_unusable(str(error))
-        return {}
-
-    def _log_unusable(self, reason: str) -> None:
-        fields = {"file": str(self._file), "reason": reason}
-        _log.warning("saved policy weights ignored", extra=fields)
 
 
 def _describe_learner(status: LearnerStatus) -> LearnedDecision:

@@ -47,7 +47,6 @@ class EvictionTask:
             required=REQUESTS_MIN,
             is_active=eviction.is_fine_tuned and eviction.is_enabled,
             standby_reason="" if eviction.is_enabled else "`policy.online_learning` is false",
-            load_error=eviction.load_error,
         )
 
     async def prepare(self, directory: Path) -> Sequence[str]:

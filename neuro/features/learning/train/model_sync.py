@@ -161,7 +161,9 @@ class ModelSync(Service):
         try:
             await asyncio.to_thread(self._model_store.activate, name)
         except ModelInvalid, FileNotFoundError:
-            await asyncio.to_thread(self._model_store.add, self._registry.read(name))
+            data = self._registry.read(name)
+            decode_model(data)  # A newer member's model on disk would prevent the next start.
+            await asyncio.to_thread(self._model_store.add, data)
             await asyncio.to_thread(self._model_store.activate, name)
 
     async def _restore_active(self) -> None:

@@ -17,9 +17,9 @@ from functools import partial
 from typing import IO, TYPE_CHECKING, Any, Final, Literal, NamedTuple, Protocol
 
 from neuro.config.cache_sizing import read_available_memory_bytes
+from neuro.config.data_files import TRAINING
 from neuro.errors import NeuroCacheError
 from neuro.features.learning.train.job_process import NICE_MAX, JobProcess
-from neuro.util.atomic_files import replace_file
 from neuro.util.scaled_clock import to_real_s
 from neuro.util.service import Service, run_tasks
 from neuro.util.tasks import finish_in_thread, sleep_until_tick
@@ -34,7 +34,6 @@ if TYPE_CHECKING:
 
 _log = logging.getLogger("neuro.learning")
 
-FILE_NAME: Final = "training.json"
 DIRECTORY_NAME: Final = "training"
 """The subdirectory of the data directory that holds the input and output files of the running
 training job.
@@ -176,12 +175,12 @@ class TrainingService(Service):
                 None if it can.
         """
         self._missing = missing
-        self._file = data_dir / FILE_NAME
+        self._file = TRAINING.locate(data_dir)
         self._directory = data_dir.absolute() / DIRECTORY_NAME
         self._clock = clock
         self._is_enabled = is_enabled
         self._tasks: list[TrainingTask] = []
-        self._last = self._load()
+        self._last = TRAINING.load(self._file, _decode_jobs) or {}
         self._shortages: dict[str, str] = {}
         self._running: TrainingTask | None = None
         self._progress = ""
@@ -319,27 +318,7 @@ class TrainingService(Service):
         now_s = self._clock.wall_s()
         self._last[task.name] = _LastJob(result, detail[:_DETAIL_CHARS_MAX], now_s, setbacks)
         data = json.dumps({name: asdict(job) for name, job in self._last.items()}).encode()
-        try:
-            await finish_in_thread(partial(replace_file, self._file, data))
-        except OSError as error:
-            _log.warning("training state not saved", extra={"reason": str(error)})
-
-    def _load(self) -> dict[str, _LastJob]:
-        try:
-            return {
-                name: _LastJob(
-                    job["result"],
-                    str(job["detail"]),
-                    int(job["ended_s"]),
-                    max(0, int(job["setbacks"])),
-                )
-                for name, job in json.loads(self._file.read_bytes()).items()
-            }
-        except FileNotFoundError:
-            pass
-        except (OSError, ValueError, TypeError, KeyError, AttributeError, OverflowError) as error:
-            _log.warning("saved training state ignored", extra={"reason": repr(error)})
-        return {}
+        await finish_in_thread(partial(TRAINING.save, self._file, data))
 
     def _describe(self, task: TrainingTask) -> Training:
         status = task.status()
@@ -390,3 +369,12 @@ def _read_last_line(file: IO[bytes]) -> str:
     file.seek(max(0, file.tell() - _DETAIL_CHARS_MAX))
     text = file.read().decode(errors="replace")
     return text.strip().rpartition("\n")[2]
+
+
+def _decode_jobs(content: bytes) -> dict[str, _LastJob]:
+    return {
+        name: _LastJob(
+            job["result"], str(job["detail"]), int(job["ended_s"]), max(0, int(job["setbacks"]))
+        )
+        for name, job in json.loads(content).items()
+    }

@@ -2,6 +2,9 @@
 //!
 //! The encoding is part of the cache file format and of the peer protocol. It is an array of the
 //! version and the members of `Metadata` in order, with the exceptions that the last two describe.
+//!
+//! Cached responses of another version are discarded. Uploads are not, so every version must start
+//! with the members that `readUpload` reads.
 
 const std = @import("std");
 const http_headers = @import("../headers.zig");
@@ -9,7 +12,10 @@ const msgpack = @import("../../msgpack.zig");
 const sharing = @import("sharing.zig");
 const Scratch = @import("../scratch.zig").Scratch;
 
+/// Mirrored in slab/slice_layout.zig.
 const version = 5;
+/// The `freshness_source` of an upload, in neuro/features/objects/stored_objects.py.
+const upload_source = "object-api";
 const bytes_max = 65536;
 const list_length_max = 1024;
 
@@ -103,16 +109,32 @@ fn write(
     try out.binary(tag_block);
 }
 
-/// Decode metadata. Returns null if it is corrupt, too large or of another version.
+/// Decode metadata. Returns null if it is corrupt, too large, or a cached response's of another
+/// version.
 pub fn decode(scratch: *Scratch, bytes: []const u8) Scratch.Error!?Metadata {
     if (bytes.len > bytes_max) return null;
     var reader = msgpack.Reader{ .rest = bytes };
     const metadata = read(scratch, &reader) catch |err| {
-        return if (err == error.Invalid) null else error.OutOfMemory;
+        if (err != error.Invalid) return error.OutOfMemory;
+        return readUpload(bytes) catch null;
     };
     const has_all_values = metadata.vary_values.len == 0 or
         metadata.vary_values.len == metadata.vary_names.len;
     return if (reader.rest.len == 0 and has_all_values) metadata else null;
+}
+
+/// Decode the metadata of an upload that another version has stored. It has no `content_hash`.
+fn readUpload(bytes: []const u8) msgpack.Error!Metadata {
+    var reader = msgpack.Reader{ .rest = bytes };
+    _ = try reader.arrayLength();
+    if (try reader.number() == version) return error.Invalid;
+    const upload: Metadata = .{
+        .request_time_s = try reader.number(),
+        .response_time_s = try reader.number(),
+        .freshness_source = try reader.string(),
+        .is_explicit = true,
+    };
+    return if (std.mem.eql(u8, upload.freshness_source, upload_source)) upload else error.Invalid;
 }
 
 /// Return `request_time_s` without decoding the other members.

@@ -21,6 +21,7 @@ const page_recovery = @import("../../arena/page_recovery.zig");
 const checksum = @import("../checksum.zig");
 const deferred_removals = @import("../deferred_removals.zig");
 const reclaim = @import("reclaim.zig");
+const slice_layout = @import("../slice_layout.zig");
 const sys = @import("../../sys.zig");
 const threads = @import("../../threads.zig");
 const Slab = @import("../slab.zig").Slab;
@@ -66,6 +67,8 @@ pub const RecoveryScan = struct {
     is_done: Atomic(bool) = .init(true),
     /// Whether the host crashed, so that all bodies must be verified before they are served.
     is_suspect: bool = false,
+    /// Whether all cached responses in the file are unusable; see arena/superblock.zig.
+    restores_only_uploads: bool = false,
     /// Number of objects recovered.
     restored: Atomic(u64) = .init(0),
     restored_bytes: Atomic(u64) = .init(0),
@@ -96,6 +99,7 @@ pub fn prepare(
         class.* = slab.arena.recordedClass(@intCast(index));
     }
     self.is_suspect = slab.arena.previous == .crashed;
+    self.restores_only_uploads = slab.arena.block.hasUnusableResponses();
     self.is_scanning = true;
     self.is_done.store(false, .release);
     self.started_us = sys.monotonicMicroseconds();
@@ -215,7 +219,7 @@ fn readPage(slab: *Slab, index: u32, class: u8, is_surplus: bool) void {
         {
             if (!checksum.isHeaderIntact(slab, object, class)) {
                 _ = slab.recovery.torn.fetchAdd(1, .monotonic);
-            } else if (!is_surplus or object.isUpload()) {
+            } else if (object.isUpload() or (!is_surplus and isUsableResponse(slab, object))) {
                 intact[slot / 64] |= @as(u64, 1) << @intCast(slot % 64);
                 count += 1;
                 continue;
@@ -250,6 +254,11 @@ fn readPage(slab: *Slab, index: u32, class: u8, is_surplus: bool) void {
     }
     // This also unmaps an old index table, which lets the index grow again.
     _ = reclaim.reclaim(slab, 0);
+}
+
+/// Whether a cached response has this version's format. Hits do not check that.
+fn isUsableResponse(slab: *const Slab, object: *const Object) bool {
+    return !slab.recovery.restores_only_uploads and !slice_layout.isOfOtherVersion(object.meta());
 }
 
 /// Prefetch a head while earlier ones are being checked.

@@ -150,6 +150,10 @@ fn isFreeingDue(self: *const Maintenance, now_us: u64) bool {
 fn finishRecovery(slab: *Slab) void {
     slab.maintenance.is_sweeping = slab.recovery.restored.load(.monotonic) > 0;
     if (slab.arena.block.is_suspect == 0 and slab.arena.block.attempts == 0) return;
+    if (slab.recovery.restores_only_uploads) {
+        // After a failure, the next start discards the responses again.
+        if (slab.arena.sync()) |_| slab.arena.block.finishDiscard() else |_| {}
+    }
     slab.arena.block.is_suspect = 0;
     slab.arena.block.attempts = 0;
     slab.arena.heartbeat(slab.generation.load(.monotonic));
