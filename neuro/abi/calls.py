@@ -349,7 +349,8 @@ def encode_metadata(metadata: Metadata) -> bytes | None:
 
 
 def decode_metadata(bytes_: bytes | str) -> Metadata | None:
-    """Decode metadata. Returns null if it is corrupt, too large or of another version.
+    """Decode metadata. Returns null if it is corrupt, too large, or a cached response's of another
+    version.
 
     Calls `decode` in zig/src/http/caching/metadata.zig.
     """

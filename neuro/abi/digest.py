@@ -7,4 +7,4 @@ from __future__ import annotations
 
 from typing import Final
 
-INTERFACE_DIGEST: Final = 0x9C78020B5270B2A9
+INTERFACE_DIGEST: Final = 0xEEC467D5528B3C41
