@@ -54,6 +54,7 @@ MEMBERS: Final = StoredFormat("members", "members.json")
 CLUSTER_PEM: Final = StoredFormat("cluster-pem", "tls/*.pem")
 CLUSTER_KEYS: Final = StoredFormat("cluster-key", "tls/*.key")
 ACCEPTED_KEYS: Final = StoredFormat("accepted-keys", "tls/*.accepted-keys")
+ISSUED_CERTIFICATES: Final = StoredFormat("issued", "tls/issued")
 JOIN_TOKEN_ID: Final = StoredFormat("join-token-id", "tls/join-token-id")
 
 # -- HTTPS and the dashboard

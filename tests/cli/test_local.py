@@ -20,7 +20,8 @@ from neuro.cli.local.doctor import Redactor
 from neuro.cli.local.doctor_checks import check_certificates, check_https
 from neuro.cli.main import main
 from neuro.config import OPTIONS, load_config
-from neuro.config.revision import DIRECTORY_NAME, SAVED_FILE_NAME, Revision, SavedRevision
+from neuro.config.data_files import REVISION
+from neuro.config.revision import Revision, SavedRevision
 from neuro.config.sites.recipes import RECIPES
 from tests.support.certificate_files import issue, write
 from tests.support.node_process import served
@@ -317,7 +318,7 @@ def test_config_init_does_not_warn_about_the_saved_revision(
     capsys: pytest.CaptureFixture[str], tmp_path: Path
 ) -> None:
     site = '[[site]]\nhosts = ["*"]\norigins = ["http://127.0.0.1:9"]\nrecipe = "website"\n'
-    (saved := tmp_path / DIRECTORY_NAME / SAVED_FILE_NAME).parent.mkdir()
+    (saved := tmp_path / REVISION.pattern).parent.mkdir()
     saved.write_bytes(SavedRevision(1, 0, Revision(site).to_bytes()).to_bytes())
     args = ("--data", str(tmp_path), "--origin", "http://127.0.0.1:9", *free_ports())
     main(["config", "show", *args])
@@ -331,7 +332,7 @@ def test_config_init_reads_nothing_of_another_node(
 ) -> None:
     command = ("config", "init", "-", "--all", "--cache-size=1GiB")
     on_a_new_host = run(capsys, *command)
-    saved = tmp_path / "share/neurocache/node-1" / DIRECTORY_NAME / SAVED_FILE_NAME
+    saved = tmp_path / "share/neurocache/node-1" / REVISION.pattern
     saved.parent.mkdir(parents=True)
     revision = Revision('[origin]\nurl = "http://other.test"\n')
     saved.write_bytes(SavedRevision(1, 0, revision.to_bytes()).to_bytes())

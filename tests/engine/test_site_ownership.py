@@ -12,8 +12,8 @@ from typing import Any
 import pytest
 import pytest_asyncio
 
+from neuro.config.data_files import SITE_IDS
 from neuro.config.load import load_config
-from neuro.edge.sites.site_identity import FILE_NAME
 from neuro.engine.settings import EdgeSettings
 from neuro.engine.storage import ObjectStore
 from neuro.native import Slab
@@ -241,7 +241,7 @@ async def test_corrupt_id_file_empties_the_cache(node: Node, content: bytes) -> 
     await node.restart(OWN)
     node.publish(b"old", FRESH)
     assert await node.get() == b"old"
-    (node.directory / FILE_NAME).write_bytes(content)
+    (node.directory / SITE_IDS.pattern).write_bytes(content)
     await node.restart(OWN)
     node.publish(b"new", FRESH)
     assert await node.get() == b"new"

@@ -14,8 +14,9 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
+from neuro.config.data_files import STATISTICS
 from neuro.edge.origins.url_origin_stats import OriginCosts
-from neuro.telemetry.request_history_store import FILE_NAME, HistoryStore, Sample, Selection
+from neuro.telemetry.request_history_store import HistoryStore, Sample, Selection
 from neuro.util.clock import SystemClock
 from tests.support.node_process import DEADLINE_S, request, running_origin, served, wait_until
 from tests.support.revisions import HOST, site_table
@@ -68,7 +69,7 @@ def test_rare_error_survives_sampling_and_percentiles_match_the_log(tmp_path: Pa
             for percent in (50, 99):
                 expected = exact[math.ceil(len(exact) * percent / 100) - 1]
                 assert latency[f"p{percent}_s"] == pytest.approx(expected, rel=0.07)
-    file = tmp_path / "data" / FILE_NAME
+    file = tmp_path / "data" / STATISTICS.pattern
     assert b"secret" not in file.read_bytes() and b"127.0.9.66" not in file.read_bytes()
     assert file.stat().st_mode & 0o777 == 0o600
     with contextlib.closing(sqlite3.connect(file)) as database:
@@ -137,7 +138,7 @@ def test_few_samples_are_reported_as_a_minimum(tmp_path: Path) -> None:
     with served(tmp_path, "--no-cluster") as node:
         with contextlib.closing(HistoryStore(tmp_path, 1 << 20, 3_600)) as store:
             store.add(now_s, [rare, rare, *[frequent] * 10], {})
-        store.file.rename(tmp_path / "data" / FILE_NAME)
+        store.file.rename(tmp_path / "data" / STATISTICS.pattern)
         found = summarize(node, "misses")
         for rows in (found["clients"], found["misses"]):
             assert [(row["requests"], "is_minimum" in row) for row in rows] == [
@@ -227,14 +228,14 @@ def test_disabling_the_history_deletes_the_samples_and_keeps_counting(tmp_path: 
             with served(tmp_path, "--origin", origin.url, "--no-cluster", "--set", setting) as node:
                 node.get("/private-path")
                 wait_until(lambda: read_total(node) == (total, []), "the total")  # noqa: B023
-                stored = (tmp_path / "data" / FILE_NAME).read_bytes()
+                stored = (tmp_path / "data" / STATISTICS.pattern).read_bytes()
                 assert (b"/private-path" in stored) == (total == 1)
 
 
 @pytest.mark.slow
 def test_disabled_history_that_cannot_be_deleted_raises_an_alert(tmp_path: Path) -> None:
     (tmp_path / "data").mkdir(mode=0o700)
-    (tmp_path / "data" / FILE_NAME).mkdir()
+    (tmp_path / "data" / STATISTICS.pattern).mkdir()
     with served(tmp_path, "--no-cluster", "--set", "log.history=false") as node:
         wait_until(
             lambda: "cannot delete" in str(node.get_json("/api/v1/status")[1]["alerts"]), "an alert"

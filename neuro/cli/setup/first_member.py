@@ -225,7 +225,8 @@ def _check_revision(settings: Settings, revision: Revision) -> Config:
     """Validate a restored revision together with this host's settings."""
     with tempfile.TemporaryDirectory() as directory:
         shared = write_files(revision, Path(directory), "the backup's configuration")
-        return homes.check(settings, shared=shared)
+        # A number marks it as a revision that a release has already accepted.
+        return homes.check(settings, shared=replace(shared, number=1))
 
 
 def _prepare_host(home: Home, config: Config, backup: Path | None) -> None:

@@ -1,8 +1,10 @@
-"""Every command rejects a data directory of another format, and leaves it unchanged."""
+"""A newer or unknown format is rejected without a change, and a damaged file is kept."""
 
 from __future__ import annotations
 
 import os
+import re
+import signal
 import subprocess
 import sys
 from typing import TYPE_CHECKING
@@ -11,12 +13,17 @@ import pytest
 
 from neuro.cluster.join.join_token import JoinToken, generate_secret
 from neuro.cluster.pki.key_list import CA_HASH_BYTES
+from neuro.config import data_files
 from neuro.errors import StartError
 from neuro.server.startup_resources import DataDirectory
 from neuro.util.units import Address
+from tests.engine.slab.arena_file import edit_superblock
+from tests.support.node_process import ServedNode, request, served, wait_until
 
 if TYPE_CHECKING:
     from pathlib import Path
+
+    from neuro.util.stored_format import StoredFormat
 
 TOKEN = JoinToken(Address("127.0.0.1", 1), bytes(CA_HASH_BYTES), generate_secret(), 0).to_text()
 COMMANDS = {
@@ -57,15 +64,77 @@ def test_a_used_directory_without_a_format_is_rejected(name: str, tmp_path: Path
         check=False,
     )
     assert done.returncode == 1, done.stderr
-    assert "was written by an incompatible version" in done.stderr
+    assert "has an unknown format" in done.stderr
     assert read_tree(tmp_path) == before
 
 
-def test_a_directory_can_be_reopened_only_in_the_same_format(tmp_path: Path) -> None:
+NEWER_CONTENT = {
+    "arena": b"NCRAEB1\0c\0\0\0".ljust(4_096, b"\0") * 2,
+    "arena-identity": b"format 99\n",
+    "raft-log": bytes(37) + b'{"base":[0,0,"{\\"voters\\":[1]}"],"format":99,"disk":"a"}',
+    "raft-snapshot": b"NCSNAP\0c",
+    "statistics": b"SQLite format 3\0" + bytes(47) + b"c",
+    "model": b"neurocache-gpt2 99 00000000\n",
+    "purges": b"NCPURGE9",
+}
+"""For each format that has a header instead of a tag."""
+
+
+@pytest.mark.parametrize("stored", data_files.list_formats(), ids=lambda stored: stored.name)
+def test_a_newer_file_is_rejected_by_name(stored: StoredFormat, tmp_path: Path) -> None:
     directory = DataDirectory(tmp_path)
-    for _ in range(2):
+    directory.open()
+    directory.close()
+    file = tmp_path / stored.pattern.replace("*", "1")
+    file.parent.mkdir(parents=True, exist_ok=True)
+    tag = f"neurocache-{stored.name}-{stored.version + 1}\n".encode()
+    file.write_bytes(NEWER_CONTENT[stored.name] if stored.header else tag)
+    before = read_tree(tmp_path)
+    with pytest.raises(StartError, match=re.escape(f"`{file}` was written by a newer version")):
         directory.open()
-        directory.close()
-    (tmp_path / "format").write_text("neurocache-data-1\n")
-    with pytest.raises(StartError, match="found `neurocache-data-1`"):
-        directory.open()
+    assert read_tree(tmp_path) == before
+
+
+def upload(directory: Path) -> None:
+    with served(directory, "--cache-size", "16MiB") as node:
+        assert request(node.edge, "PUT", "/cache/a", b"kept")[0] == 201
+        node.signal(signal.SIGTERM)
+        assert node.wait() == 0
+
+
+@pytest.mark.slow
+def test_an_upload_survives_a_change_of_the_cache_schema(tmp_path: Path) -> None:
+    upload(tmp_path)
+    older = (data_files.ARENA.version - 1).to_bytes(4, "little")
+    edit_superblock(str(tmp_path / "data/arena"), 8, older)
+    with served(tmp_path, "--cache-size", "16MiB") as node:
+        assert node.get("/cache/a")[::2] == (200, b"kept")
+        assert node.find("cached responses discarded")
+
+
+@pytest.mark.slow
+def test_a_cache_file_with_another_layout_is_rejected_and_kept(tmp_path: Path) -> None:
+    upload(tmp_path)
+    edit_superblock(str(arena := tmp_path / "data/arena"), 12, bytes(4))
+    before = arena.read_bytes()
+    node = ServedNode(tmp_path, "--cache-size", "16MiB")
+    assert node.wait() != 0
+    assert f"`{arena}` was written by a version" in node.log_file.read_text()
+    assert arena.read_bytes() == before
+
+
+@pytest.mark.slow
+def test_unreadable_files_are_renamed_and_the_node_starts(tmp_path: Path) -> None:
+    upload(tmp_path)
+    names = (
+        *("arena", "arena.identity", "name", "site-ids.json", "purges", "origin-health", "checks"),
+        *("requests.sqlite", "policy.json", "eviction-weights", "training.json", "members.json"),
+        "config/imported",
+    )
+    for name in names:
+        (tmp_path / "data" / name).write_bytes(b"\xc1" * 512 + name.encode())
+    with served(tmp_path, "--cache-size", "16MiB") as node:
+        wait_until(lambda: len(node.find_all("unreadable file renamed")) >= len(names), "renames")
+    for name in names:
+        kept = tmp_path / "data" / f"{name}.unreadable-1"
+        assert kept.read_bytes() == b"\xc1" * 512 + name.encode()

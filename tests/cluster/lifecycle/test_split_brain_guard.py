@@ -12,7 +12,6 @@ from typing import Any
 import pytest
 
 from neuro.cluster.lifecycle.membership_record import (
-    FILE_NAME,
     MembershipRecord,
     load_membership_record,
 )
@@ -25,6 +24,7 @@ from neuro.cluster.lifecycle.split_brain_guard import (
     stop_if_cloned,
 )
 from neuro.cluster.pki.key_list import get_key_list_path
+from neuro.config.data_files import MEMBERS
 from neuro.errors import StartError
 from neuro.raft import Configuration
 from neuro.util.service import run_tasks
@@ -76,7 +76,7 @@ def test_record_of_another_member_is_ignored(tmp_path: Path, owner: dict[str, An
 
 @pytest.mark.parametrize("text", ["", "[]", "{}", '{"peers": []}', '{"peers": {"x": ""}}'])
 def test_damaged_record_prevents_a_bootstrap(tmp_path: Path, text: str) -> None:
-    (tmp_path / FILE_NAME).write_text(text)
+    (tmp_path / MEMBERS.pattern).write_text(text)
     with pytest.raises(StartError, match="the node has no Raft log"):
         find_peers_to_rejoin(make_config(tmp_path), INITIAL)
 
@@ -174,7 +174,7 @@ async def test_record_is_written_at_the_start_and_then_only_for_a_change(
 ) -> None:
     peers = {node: make_address(node) for node in (2, 3)}
     assert load_membership_record(tmp_path) == MembershipRecord("test", 1, "first", peers)
-    (tmp_path / FILE_NAME).unlink()
+    (tmp_path / MEMBERS.pattern).unlink()
     await apply(driver, INITIAL)
     assert load_membership_record(tmp_path) is None
     await apply(driver, make_configuration(1, 2, learners=(4,)))
@@ -209,7 +209,7 @@ async def test_configurations_that_are_replayed_during_catch_up_are_not_recorded
 async def test_failed_write_is_repeated(
     driver: FakeDriver, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
-    file = tmp_path / FILE_NAME
+    file = tmp_path / MEMBERS.pattern
     file.unlink()
     file.mkdir()
     await apply(driver, make_configuration(1, 4))

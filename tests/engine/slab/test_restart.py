@@ -2,11 +2,16 @@
 
 from __future__ import annotations
 
+import errno
+import itertools
+import os
 from pathlib import Path
 
 import pytest
 
-from neuro._core.slab import Slab
+from neuro._core.slab import TIME_NEVER, Slab
+from neuro.config.data_files import ARENA
+from neuro.engine.cache import EntryMeta
 from neuro.errors import SlabBusy
 from tests.engine.slab.arena_file import (
     LENGTHS,
@@ -97,26 +102,90 @@ def test_a_second_process_is_rejected_while_the_first_lives(path: str) -> None:
 
 
 @pytest.mark.parametrize(
-    ("previous", "offset", "value"),
+    ("code", "offset", "value"),
     [
-        ("other_schema", 8, (99).to_bytes(4, "little")),
-        ("other_layout", 12, (99).to_bytes(4, "little")),
-        ("damaged", 16, (32 * MIB).to_bytes(8, "little")),
-        ("gave_up", 82, (5).to_bytes(2, "little")),
-        ("clock_back", 64, IN_2100.to_bytes(8, "little")),
+        pytest.param(errno.EPROTO, 8, (99).to_bytes(4, "little"), id="newer schema"),
+        pytest.param(errno.EPROTO, 12, (99).to_bytes(4, "little"), id="other layout"),
+        pytest.param(errno.EUCLEAN, 16, (32 * MIB).to_bytes(8, "little"), id="truncated"),
+        pytest.param(errno.EUCLEAN, 82, (5).to_bytes(2, "little"), id="failed scans"),
     ],
 )
 @pytest.mark.slow
-def test_a_file_that_means_something_else_is_emptied(
-    path: str, previous: str, offset: int, value: bytes
+def test_an_unusable_file_is_left_unchanged(
+    path: str, code: int, offset: int, value: bytes
 ) -> None:
     die_after(path, fill)
     edit_superblock(path, offset, value)
+    before = Path(path).read_bytes()
+    with pytest.raises(OSError, match=f"Errno {code}"):
+        open_slab(path)
+    assert Path(path).read_bytes() == before
+
+
+def test_a_file_whose_creation_was_interrupted_is_new(path: str) -> None:
+    Path(path).write_bytes(bytes(3 * MIB))
     slab = open_slab(path)
-    assert slab.recovery()["previous"] == previous
-    assert slab.stats()["objects_live"] == 0
+    assert slab.recovery()["previous"] == "none"
+    slab.close()
+
+
+@pytest.mark.parametrize(
+    ("reason", "offset", "value"),
+    [
+        ("old_schema", 8, (6).to_bytes(4, "little")),
+        ("clock_back", 64, IN_2100.to_bytes(8, "little")),
+    ],
+)
+@pytest.mark.parametrize("is_interrupted", [False, True])
+@pytest.mark.slow
+def test_discarding_the_responses_keeps_the_uploads(
+    path: str, reason: str, offset: int, value: bytes, *, is_interrupted: bool
+) -> None:
+    def work(slab: Slab) -> None:
+        fill(slab)
+        put(slab, b"cache:upload", b"u" * 300_000).release()
+
+    die_after(path, work)
+    edit_superblock(path, offset, value)
+    if is_interrupted:
+        if (child := os.fork()) == 0:
+            try:
+                _scanning = Slab(16 * MIB, path=path)
+            finally:
+                os._exit(0)
+        os.waitpid(child, 0)
+    slab = open_slab(path)
+    assert is_interrupted or slab.recovery()["discarded"] == reason
+    assert slab.stats()["objects_live"] == 1
     fill(slab)
+    schemas = (Path(path).read_bytes()[at + 8] for _ in itertools.count() for at in (0, PAGE))
+    wait_until(lambda: next(schemas) == ARENA.version, "the file has the current schema")
+    slab.close()
+    slab = open_slab(path)
     check(slab)
+    assert read(slab, b"cache:upload") == b"u" * 300_000
+    slab.close()
+
+
+def test_another_metadata_version_discards_responses_but_not_uploads(path: str) -> None:
+    current = EntryMeta(request_time_s=5, freshness_source=b"object-api").to_bytes()
+    other = current[:3] + bytes([current[3] + 1]) + current[4:] + b"new member"
+    slab = open_slab(path)
+    for key, meta in {b"current": current, b"other": other, b"cache:other": other}.items():
+        slab.begin_fill(
+            key,
+            status=200,
+            headers=b"",
+            headers_304=b"",
+            meta=meta,
+            body_length=0,
+            born=1,
+            expires=TIME_NEVER,
+        ).publish().release()
+    slab.close()
+    slab = open_slab(path)
+    assert [read(slab, key) for key in (b"current", b"other", b"cache:other")] == [b"", None, b""]
+    assert EntryMeta.from_bytes(other).request_time_s == 5
     slab.close()
 
 

@@ -10,10 +10,8 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
+from neuro.config.data_files import POLICY
 from neuro.features.learning.ppo.agent import (
-    FILE_BYTES_MAX,
-    FILE_NAME,
-    FORMAT,
     SAVE_INTERVAL_S,
     OnlineAgent,
     decode_weights,
@@ -118,7 +116,7 @@ def test_unusable_weights_are_ignored(
 ) -> None:
     trained = Learner(DECISION)
     run(trained, 64)
-    (tmp_path / FILE_NAME).write_bytes(encode_weights({"test": trained.export() | damage}))
+    (tmp_path / POLICY.pattern).write_bytes(encode_weights({"test": trained.export() | damage}))
     assert OnlineAgent(tmp_path).learner(DECISION).export() == Learner(DECISION).export()
     assert caplog.messages == ["saved policy weights ignored"]
 
@@ -127,23 +125,17 @@ def test_unusable_weights_are_ignored(
 def test_unusable_file_is_ignored(
     text: str, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
-    (tmp_path / FILE_NAME).write_text(text)
+    (tmp_path / POLICY.pattern).write_text(text)
     assert OnlineAgent(tmp_path).learner(DECISION).network.updates == 0
-    assert caplog.messages == ["saved policy weights ignored"]
+    assert caplog.messages == ["unreadable file renamed"]
 
 
 @pytest.mark.parametrize(
-    "document", [[], {"format": "other", "decisions": {}}, {"format": FORMAT, "decisions": []}]
+    "document", [[], {"format": "other", "decisions": {}}, {"format": POLICY.tag, "decisions": []}]
 )
 def test_document_of_another_format_is_rejected(document: object) -> None:
     with pytest.raises(ValueError, match="expected a JSON object"):
         decode_weights(json.dumps(document).encode())
-
-
-def test_file_above_the_size_limit_is_rejected() -> None:
-    assert decode_weights(encode_weights({}).ljust(FILE_BYTES_MAX)) == {}
-    with pytest.raises(ValueError, match="larger than"):
-        decode_weights(encode_weights({}).ljust(FILE_BYTES_MAX + 1))
 
 
 def test_each_policy_is_scored_on_the_outcomes_for_which_it_acted() -> None:
@@ -217,7 +209,7 @@ def test_baselines_of_all_decisions_apply_while_learning_is_off() -> None:
 
 @pytest.mark.virtual_time
 async def test_weights_are_saved_at_intervals_if_they_have_changed(tmp_path: Path) -> None:
-    file = tmp_path / FILE_NAME
+    file = tmp_path / POLICY.pattern
     async with OnlineAgent(tmp_path) as agent:
         learner = agent.learner(DECISION)
         await asyncio.sleep(SAVE_INTERVAL_S + 1)

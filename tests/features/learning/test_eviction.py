@@ -17,7 +17,8 @@ import pytest
 
 from neuro import native
 from neuro.config import load_config
-from neuro.features.learning.eviction.service import FILE_NAME, EvictionService
+from neuro.config.data_files import EVICTION_WEIGHTS
+from neuro.features.learning.eviction.service import EvictionService
 from neuro.features.learning.train import eviction_job
 from neuro.features.learning.train.eviction_task import EvictionTask
 from tests.engine.slab.slab_driver import MIB, request_object
@@ -103,15 +104,15 @@ async def test_job_waits_for_requests_of_the_current_sample(
 
 
 @pytest.mark.slow
-async def test_invalid_weights_select_the_formula_until_a_job_replaces_them(
+async def test_invalid_weights_select_the_pretrained_ones_until_a_job_replaces_them(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     pytest.importorskip("torch", reason="the extra `train` is not installed")
-    (tmp_path / FILE_NAME).write_bytes(ADMITS_NOTHING + bytes(32))
+    (tmp_path / EVICTION_WEIGHTS.pattern).write_bytes(ADMITS_NOTHING + bytes(32))
     slab = native.Slab(8 * MIB, hash_key=(1, 2))
     task = EvictionTask(service := make_service(tmp_path, slab))
-    assert service.describe()["policy"] == "formula"
-    assert "so the formula decides" in task.status().load_error
+    assert service.describe()["policy"] == "PPO, pretrained"
+    assert (tmp_path / "eviction-weights.unreadable-1").exists()
 
     await send_sessions(service, slab, 8_000)
     assert task.status().collected > eviction_job.REQUESTS_MIN

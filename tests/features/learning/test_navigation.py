@@ -243,7 +243,7 @@ async def test_damaged_file_is_ignored_and_replaced(
             (tmp_path / FILE_NAME).write_bytes(b"neurocache")
         caplog.clear()
         file = await open_file(tmp_path, Visitors())
-        assert caplog.messages == ["saved counts ignored"], row
+        assert caplog.messages == ["unreadable file renamed"], row
         assert await file.save()
         caplog.clear()
         await open_file(tmp_path, Visitors())

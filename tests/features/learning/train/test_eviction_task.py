@@ -14,7 +14,7 @@ from tests.features.learning.train.training_fakes import get_option, read_input
 class Eviction:
     """The part of `EvictionService` that the task uses."""
 
-    goal, load_error = "hits", ""
+    goal = "hits"
 
     def __init__(self) -> None:
         self.sampled = range(100, 130)

@@ -11,6 +11,7 @@ from typing import Any
 
 import pytest
 
+from neuro.config.data_files import TRAINING
 from neuro.errors import NeuroCacheError
 from neuro.features.learning.train import service
 from neuro.features.learning.train.job_process import NICE_MAX
@@ -222,13 +223,13 @@ async def test_error_of_the_task_leads_to_a_backoff(node: Node) -> None:
 
 async def test_failure_is_on_disk_before_the_job_starts(node: Node, tmp_path: Path) -> None:
     saved = []
-    file = tmp_path / service.FILE_NAME
+    file = tmp_path / TRAINING.pattern
     node.task.on_step = lambda _: saved.append(json.loads(file.read_bytes())["test"])
     await node.run_job(WINS)
     assert (saved[0]["result"], saved[0]["setbacks"]) == ("failed", 1)
 
 
 async def test_backoff_applies_even_if_it_cannot_be_saved(node: Node, tmp_path: Path) -> None:
-    (tmp_path / service.FILE_NAME).mkdir()
+    (tmp_path / TRAINING.pattern).mkdir()
     assert await node.run_job(LOSES)
     assert not await node.run_job(LOSES)

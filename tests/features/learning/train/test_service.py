@@ -11,6 +11,7 @@ from typing import Any
 import pytest
 
 from neuro.config.cache_sizing import read_available_memory_bytes
+from neuro.config.data_files import TRAINING
 from neuro.features.learning.train import service
 from neuro.features.learning.train.service import TaskStatus, TrainingResult, TrainingService
 from neuro.util.tasks import wait_until
@@ -69,7 +70,7 @@ async def run_once(directory: Path, task: ShellTask, clock: ManualClock | None =
     ],
 )
 async def test_result_of_a_job_survives_a_restart(tmp_path: Path, script: str, state: str) -> None:
-    (tmp_path / service.FILE_NAME).write_text("[damaged")
+    (tmp_path / TRAINING.pattern).write_text("[damaged")
     task = ShellTask(script)
     assert [await run_once(tmp_path, task) for _ in range(2)] == [state, state]
     assert task.jobs == 1
