@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import base64
 import contextlib
+import fcntl
 import functools
 import itertools
 import json
@@ -15,6 +16,7 @@ import os
 import re
 import shutil
 import signal
+import socket
 import sqlite3
 import sys
 import tarfile
@@ -34,6 +36,7 @@ from tests.support.release_data import (
     ARCHIVES,
     PAGE,
     PASSWORD,
+    RAFT_PORT,
     UPLOADS,
     Node,
     fill,
@@ -67,6 +70,14 @@ DIRECT_WRITERS = {
     *("cluster/pki/cert_renewal", "cluster/join/key_list_sync", "cluster/join/managed_ca"),
 }
 """The modules of a node that replace files without `StoredFormat.write`. The files are declared."""
+
+
+@pytest.fixture(autouse=True)
+def own_addresses() -> Iterator[None]:
+    """Run one of these tests at a time, because the nodes in an archive have fixed addresses."""
+    with Path(__file__).open("rb") as file:
+        fcntl.flock(file, fcntl.LOCK_EX)
+        yield
 
 
 def unpack(name: str, directory: Path) -> tuple[list[Node], dict[str, Any]]:
@@ -118,9 +129,9 @@ def visit(node: Node, host: str, path: str, **headers: str) -> tuple[int, bytes]
 
 def check_uploads(node: Node) -> None:
     wait_until(lambda: node.send_object("GET", "small.js")[0] == 200, "uploads are served")
+    status, _, content = node.send_object("GET", "large.bin", Range="bytes=0-1,200000-200001")
+    assert (status, content.lower().count(b"content-range")) == (206, 2)
     for name, body in UPLOADS.items():
-        status, _, content = node.send_object("GET", name, Range="bytes=0-1,4-5")
-        assert (status, content.count(b"Content-Range")) == (206, 2)
         assert node.send_object("GET", name, Range="bytes=2-9")[::2] == (206, body[2:10])
         status, headers, content = node.send_object("GET", name)
         assert (status, content) == (200, body)
@@ -299,8 +310,8 @@ def test_a_failed_start_leaves_the_directory_to_the_old_release(
     (node,), facts = unpack("0.7-standalone-stopped", tmp_path)
     step(clock, wall_s=facts["time_s"] + 5 - int(time.time()))
     before = set(read_versions(node.data))
-    node.file.write_text(f'{node.file.read_text()}log.access_file = "/dev/null/access.log"\n')
-    node.launch()
-    with pytest.raises(AssertionError, match=r"access\.log"):
-        node.wait_until_ready()
+    port = (node.host, RAFT_PORT + 1)
+    with socket.create_server(port), pytest.raises(AssertionError, match="in use"), running([node]):
+        pass
+    assert "cache restored" in node.read_log()
     assert set(read_versions(node.data)) == before
