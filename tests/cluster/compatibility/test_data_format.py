@@ -18,7 +18,7 @@ from neuro.errors import StartError
 from neuro.server.startup_resources import DataDirectory
 from neuro.util.units import Address
 from tests.engine.slab.arena_file import edit_superblock
-from tests.support.node_process import ServedNode, request, served, wait_until
+from tests.support.node_process import request, served, wait_until
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -117,9 +117,9 @@ def test_a_cache_file_with_another_layout_is_rejected_and_kept(tmp_path: Path) -
     upload(tmp_path)
     edit_superblock(str(arena := tmp_path / "data/arena"), 12, bytes(4))
     before = arena.read_bytes()
-    node = ServedNode(tmp_path, "--cache-size", "16MiB")
-    assert node.wait() != 0
-    assert f"`{arena}` was written by a version" in node.log_file.read_text()
+    message = re.escape(f"`{arena}` was written by a version")
+    with pytest.raises(AssertionError, match=message), served(tmp_path, "--cache-size", "16MiB"):
+        pass
     assert arena.read_bytes() == before
 
 

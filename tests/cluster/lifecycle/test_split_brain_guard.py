@@ -209,8 +209,7 @@ async def test_configurations_that_are_replayed_during_catch_up_are_not_recorded
 async def test_failed_write_is_repeated(
     driver: FakeDriver, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
-    file = tmp_path / MEMBERS.pattern
-    file.unlink()
+    file = tmp_path / f".{MEMBERS.pattern}.new"  # The temporary file.
     file.mkdir()
     await apply(driver, make_configuration(1, 4))
     assert len(list_events(caplog, "membership record write failed")) == 1
