@@ -9,6 +9,7 @@ import asyncio
 import contextlib
 import errno
 import fcntl
+import json
 import logging
 import os
 import re
@@ -422,8 +423,10 @@ def _discard_responses_of_other_origin(config: Config) -> None:
     saved = data_files.ARENA_IDENTITY.load(file, _check_identity)
     if saved == identity:
         return
+    site_ids = data_files.SITE_IDS.locate(directory)
+    data_files.SITE_IDS.load(site_ids, json.loads)  # This sets a damaged file aside.
     try:
-        data_files.SITE_IDS.locate(directory).unlink(missing_ok=True)
+        site_ids.unlink(missing_ok=True)
         data_files.ARENA_IDENTITY.write(file, identity)
     except OSError as error:
         if error.errno != errno.EROFS:  # The cache starts empty on a read-only file system.

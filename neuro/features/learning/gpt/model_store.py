@@ -11,6 +11,7 @@ import re
 from pathlib import Path
 from typing import Final
 
+from neuro.config.data_files import ACTIVE_MODEL
 from neuro.features.learning.gpt.model_file import (
     MODEL_BYTES_MAX,
     SUFFIX,
@@ -82,10 +83,9 @@ class ModelStore:
         there is none, so that the pretrained model applies.
         """
         try:
-            name = (self.directory / _ACTIVE).read_text("ascii").strip()
-        except FileNotFoundError, UnicodeDecodeError:
+            return ACTIVE_MODEL.read(self.directory / _ACTIVE, _decode_name)
+        except FileNotFoundError, ValueError:
             return ""
-        return name if _NAME.fullmatch(name) else ""
 
     def activate(self, name: str) -> None:
         """Verify the stored model with the hash `name`, and mark it as the one for this node to
@@ -100,6 +100,7 @@ class ModelStore:
         if name:
             decode_model(self.read(name))
         if name != self.find_active():
+            ACTIVE_MODEL.load(self.directory / _ACTIVE, _decode_name)  # Sets a damaged file aside.
             self._write(_ACTIVE, f"{name}\n".encode())
 
     def _list_files(self) -> list[Path]:
@@ -110,3 +111,10 @@ class ModelStore:
         self.directory.mkdir(parents=True, exist_ok=True)
         # A command also writes here, and the node may run as another user.
         replace_file(self.directory / name, data, mode=0o644, is_shared=True)
+
+
+def _decode_name(content: bytes) -> str:
+    name = content.decode("ascii").strip()
+    if name and not _NAME.fullmatch(name):
+        raise ValueError("expected the hash of a model")
+    return name
