@@ -30,7 +30,7 @@ from typing import TYPE_CHECKING, Any
 
 from neuro.features.learning.gpt.model_file import Model, encode_model, read_pretrained
 from neuro.util.linux_process import list_children
-from neuro.util.units import Address
+from neuro.util.units import Address, parse_address
 from tests.support.node_process import request, wait_until
 from tests.support.repository import ROOT
 
@@ -108,11 +108,16 @@ asyncio.run(write(pathlib.Path(sys.argv[1])))
 
 @contextlib.contextmanager
 def serving_origin(host: str, text: str, port: int = ORIGIN_PORT) -> Iterator[str]:
-    """Run an origin whose pages have `text` and are cacheable for a day, and yield its URL."""
+    """Run an origin whose pages have `text` and are cacheable for a day, and yield its URL.
+
+    A POST changes a page's text to `new`.
+    """
+    edited: set[str] = set()
 
     class Handler(http.server.BaseHTTPRequestHandler):
         def do_GET(self) -> None:
-            body, kind = f"<html><body><main>{text}</main></body></html>", "text/html"
+            word = "new" if self.path in edited else text
+            body, kind = f"<html><body><main>{word}</main></body></html>", "text/html"
             if self.path == "/sitemap.xml":
                 url = "<url><loc>http://a.test/kept</loc></url>"
                 body = f'<urlset xmlns="http://www.sitemaps.org/schemas/sitemap/0.9">{url}</urlset>'
@@ -124,7 +129,9 @@ def serving_origin(host: str, text: str, port: int = ORIGIN_PORT) -> Iterator[st
             self.end_headers()
             self.wfile.write(body.encode())
 
-        do_POST = do_GET  # noqa: N815
+        def do_POST(self) -> None:
+            edited.add(self.path)
+            self.do_GET()
 
         def log_message(self, *_: Any) -> None:
             pass
@@ -269,6 +276,7 @@ def fill(node: Node, origin: str, *, is_standalone: bool) -> dict[str, Any]:
         for path in ("/", "/kept", "/purged", "/invalidated"):
             assert request(node.edge, "GET", path, None, PAGE, client=f"127.0.{number}.1")[0] == 200
         request(node.edge, "GET", "/", None, {"Host": "down.test"})
+    request(parse_address(origin.removeprefix("http://")), "POST", "/purged")
     node.call("purge", {"prefixes": ["http://a.test/purged"]})
     node.call("prediction/forget", {"url_prefix": "http://a.test/forgotten"})
     facts["requests"] = node.call("analytics?span=year")["total"]["requests"]

@@ -111,11 +111,11 @@ class RolloutFeature(Feature):
             texts.append(f"this node cannot apply the cluster configuration: {revision['error']}")
         if revision and revision["file_error"]:
             texts.append(revision["file_error"])
-        rows = [("error", text, _HISTORY_COMMAND) for text in texts]
+        alerts = make_alerts("configuration", (("error", text, _HISTORY_COMMAND) for text in texts))
         if misleading := self._reloader.loaded.misleading:
             text = f"correct this setting, because new revisions reject it: {misleading[0]}"
-            rows.append(("warning", text, "neurocache ctl config get"))
-        return make_alerts("configuration", rows)
+            alerts += make_alerts("configuration", [("warning", text, "neurocache ctl config get")])
+        return alerts
 
     def find_lag_warnings(self) -> list[str]:
         return ["config_behind"] if self.commands and self.commands.reconciler.apply_error else []

@@ -54,7 +54,7 @@ __all__ = ["clock"]
 NAMES = sorted(path.name.removesuffix(".tar.zst") for path in ARCHIVES.iterdir())
 UNCHANGED = (
     *("name", "token", "https/ca/*", "tls/*.pem", "tls/*.key", "models/*.model", "models/active"),
-    *("policy.json", "eviction-weights", "training.json"),
+    *("eviction-weights", "training.json"),
 )
 """Files that a node has no reason to write in these tests."""
 NOT_ARCHIVED = {
@@ -185,6 +185,8 @@ def test_a_node_opens_released_data_completely(name: str, tmp_path: Path, clock:
         assert not list(node.data.rglob(f"*{UNREADABLE_SUFFIX}*")), node.read_log()
         assert not re.findall(r'"event": ?"[^"]*(?:ignored|not saved)"', node.read_log())
         assert not list_undeclared_files(node.data)
+        policies = json.loads((node.data / "policy.json").read_bytes())["decisions"]
+        assert policies["duration"]["updates"] >= 7
         assert (node.data / "format").read_text() == f"{data_files.DIRECTORY.tag}\n"
 
 
