@@ -168,7 +168,6 @@ def set_aside(path: Path, reason: str, *, keeps_name: bool = False) -> Path | No
     numbers = range(1, UNREADABLE_COPIES_MAX + 1)
     copies = [path.with_name(f"{path.name}{UNREADABLE_SUFFIX}{number}") for number in numbers]
     copy = next((each for each in copies if not os.path.lexists(each)), copies[-1])
-    fields = {"file": str(path), "reason": reason}
     try:
         if keeps_name:
             copy.unlink(missing_ok=True)
@@ -176,7 +175,13 @@ def set_aside(path: Path, reason: str, *, keeps_name: bool = False) -> Path | No
         else:
             path.replace(copy)
     except OSError as error:
-        _log.warning("unreadable file ignored", extra=fields | {"rename_error": error.strerror})
+        _log.warning(
+            "unreadable file ignored",
+            extra={"file": str(path), "reason": reason, "rename_error": error.strerror},
+        )
         return None
-    _log.warning("unreadable file renamed", extra=fields | {"renamed_to": str(copy)})
+    _log.warning(
+        "unreadable file renamed",
+        extra={"file": str(path), "reason": reason, "renamed_to": str(copy)},
+    )
     return copy

@@ -17,7 +17,7 @@ const wall_clock_offset = @import("../wall_clock_offset.zig");
 const magic: u64 = 0x314245_4152434e; // "NCRAEB1" in memory order
 /// Mirrored in neuro/config/data_files.py.
 const schema: u32 = 7;
-/// Replaces the schema of a file whose cached responses are unusable, until a scan has removed them.
+/// Replaces the schema of a file whose cached responses are unusable, until a scan removes them.
 const schema_discarded: u32 = 0;
 pub const spacing = 4096;
 pub const area_bytes = 2 * spacing;
