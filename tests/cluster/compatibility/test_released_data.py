@@ -27,6 +27,8 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from neuro.config import data_files
+from neuro.edge.origins import health_store
+from neuro.edge.origins.health_check import HealthSnapshot
 from neuro.engine.storage.data_format import check_data_format, raise_data_format
 from neuro.features.freshness.watching.saved_sites import load_sites, save_sites
 from neuro.telemetry.request_history_store import RATE_COLUMNS, HistoryStore
@@ -58,9 +60,12 @@ UNCHANGED = (
 )
 """Files that a node has no reason to write in these tests."""
 NOT_ARCHIVED = {
-    *("restored-from", "retired-local-ca", "certified-names", "sessions", "pending-purges"),
+    *("restored-from", "retired-local-ca", "certified-names", "pending-purges"),
+    *("sessions", "origin-health"),
 }
-"""Formats that the archives lack. Each has one line per value, or is also in the Raft log."""
+"""Formats that the archives lack. The first ones are plain text, the sessions are also in the Raft
+log, and the origins' health has its own test below.
+"""
 DIRECT_WRITERS = {
     *("util/stored_format", "engine/storage/purge_journal", "server/auth_token_loader"),
     *("features/purge/outbox", "features/freshness/settings_changes"),
@@ -225,6 +230,12 @@ def test_a_node_writes_only_declared_files_and_versions(tmp_path: Path) -> None:
     assert not list_undeclared_files(node.data), "declare it in neuro/config/data_files.py"
     current = {(each.name, each.version) for each in data_files.list_formats()}
     assert set(read_versions(node.data)) <= current
+
+
+def test_version_1_of_the_origin_health_is_readable() -> None:
+    content = b'[[["http://10.0.0.5", "a.test", "/health"], [true, 2, 3, 4, 5.5]]]'
+    expected = HealthSnapshot(is_down=True, backoff=2, failure_count=3, streak=4, open_until_s=5.5)
+    assert list(health_store._decode(content).values()) == [expected]
 
 
 def test_new_code_writes_files_through_a_declared_format() -> None:

@@ -103,16 +103,20 @@ async def test_job_waits_for_requests_of_the_current_sample(
     slab.close()
 
 
+def test_unreadable_weights_are_kept_and_the_pretrained_ones_are_used(tmp_path: Path) -> None:
+    EVICTION_WEIGHTS.locate(tmp_path).write_bytes(ADMITS_NOTHING + bytes(32))
+    slab = native.Slab(8 * MIB, hash_key=(1, 2))
+    assert make_service(tmp_path, slab).describe()["policy"] == "PPO, pretrained"
+    assert (tmp_path / "eviction-weights.unreadable-1").exists()
+    slab.close()
+
+
 @pytest.mark.slow
-async def test_invalid_weights_select_the_pretrained_ones_until_a_job_replaces_them(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_a_job_replaces_poor_weights(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     pytest.importorskip("torch", reason="the extra `train` is not installed")
-    (tmp_path / EVICTION_WEIGHTS.pattern).write_bytes(ADMITS_NOTHING + bytes(32))
     slab = native.Slab(8 * MIB, hash_key=(1, 2))
     task = EvictionTask(service := make_service(tmp_path, slab))
-    assert service.describe()["policy"] == "PPO, pretrained"
-    assert (tmp_path / "eviction-weights.unreadable-1").exists()
+    await service.activate(ADMITS_NOTHING)
 
     await send_sessions(service, slab, 8_000)
     assert task.status().collected > eviction_job.REQUESTS_MIN
