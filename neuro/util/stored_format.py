@@ -55,10 +55,10 @@ class StoredFormat:
     version: int = 1
     header: bytes | None = None
     """For a binary format without a tag, a regular expression that matches the start of the file.
-    Its group is the version.
+    It captures the version.
     """
     decode_number: Callable[[bytes], int] = int
-    """Converts the group of `header`. By default, that has decimal digits."""
+    """Converts what `header` captures. By default, that has decimal digits."""
     bytes_max: int = 128 << 20
     """A larger file is unreadable, which bounds the memory for loading it."""
 
