@@ -112,7 +112,9 @@ def test_unreadable_weights_are_kept_and_the_pretrained_ones_are_used(tmp_path: 
 
 
 @pytest.mark.slow
-async def test_weights_that_beat_the_formula_are_activated(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_weights_that_beat_the_formula_are_activated(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     pytest.importorskip("torch", reason="the extra `train` is not installed")
     slab = native.Slab(8 * MIB, hash_key=(1, 2))
     task = EvictionTask(service := make_service(tmp_path, slab))
@@ -120,7 +122,7 @@ async def test_weights_that_beat_the_formula_are_activated(tmp_path: Path, monke
     await send_sessions(service, slab, 8_000)
     assert task.status().collected > eviction_job.REQUESTS_MIN
     _, goal, _, capacity, _, active, requests = await task.prepare(tmp_path)
-    Path(active).write_bytes(b"")  # The job then compares its weights with the formula.
+    (tmp_path / "active").write_bytes(b"")  # The job then compares with the formula.
     monkeypatch.setattr(eviction_job, "ITERATIONS", 6)
     options = argparse.Namespace(
         goal=goal, capacity=int(capacity), active=Path(active), requests=Path(requests)
