@@ -219,7 +219,7 @@ class EdgeService(Service):
         summaries = await asyncio.to_thread(self.cutoffs.summarize, self.settings)
         await self.geo.require(table.geo_conditions)
         self._site_id_file.save(table.ids)
-        self.cutoffs.used_ids = set(saved_ids.values())
+        self.cutoffs.restore_ids(saved_ids.values())
         async with self._file_writers:
             await self._file_writers.enter_async_context(self._health)
             self._file_writers.push_async_callback(self.cutoffs.save)  # A save may have failed.

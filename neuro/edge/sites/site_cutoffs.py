@@ -33,7 +33,7 @@ from neuro.util.atomic_files import sync_directory
 from neuro.util.tasks import finish_in_thread
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Collection, Iterable, Mapping
+    from collections.abc import Callable, Iterable, Mapping
     from pathlib import Path
 
     from neuro.edge.sites.site_table import SiteTable
@@ -89,7 +89,7 @@ class SiteCutoffs:
     def __init__(self, engine: Engine, clock: Clock, data_dir: Path | None) -> None:
         self._engine = engine
         self._clock = clock
-        self._path = None if data_dir is None else data_dir / SITE_SETTINGS.pattern
+        self._path = None if data_dir is None else SITE_SETTINGS.locate(data_dir)
         self._saved: dict[str, _Record] | None = None
         if self._path is not None:
             self._saved = SITE_SETTINGS.load(self._path, _decode, {1: _decode_version_1})
@@ -98,8 +98,11 @@ class SiteCutoffs:
         self._table: SiteTable | None = None
         self._deferred: list[SelectSites] = []
         self._saving = asyncio.Lock()
-        self.used_ids: Collection[int] = ()
-        """The IDs of the sites that may have cached responses."""
+        self._used_ids: set[int] = set()  # Those of the sites that may have cached responses.
+
+    def restore_ids(self, site_ids: Iterable[int]) -> None:
+        """Take the site IDs of the previous process. Call this before the first `install`."""
+        self._used_ids = set(site_ids)
 
     def summarize(self, settings: EdgeSettings) -> dict[str, Summary]:
         """Return the input of `install`. Thread-safe, because there may be thousands of sites."""
@@ -126,9 +129,9 @@ class SiteCutoffs:
             summary = old.summary if old and site.down_site else summaries[site.title]
             self._records[site.title] = self._follow(old, table.find_id(site.title), summary)
         site_ids = set(table.ids.values())
-        for site_id in set(self.used_ids) - site_ids:
+        for site_id in self._used_ids - site_ids:
             calls.set_site_cutoff(self._engine, site_id, None)
-        self.used_ids = site_ids
+        self._used_ids = site_ids
         self._table = table
         for title, record in self._records.items():
             if record.cutoff_at is not None:
@@ -153,7 +156,7 @@ class SiteCutoffs:
 
     def _follow(self, old: _Record | None, site_id: int, summary: Summary) -> _Record:
         """Return the record of a site after a start or a reload."""
-        if site_id not in self.used_ids:
+        if site_id not in self._used_ids:
             return _Record(site_id, summary, None)
         if old is None or old.site_id not in (site_id, None) or summary.differs_from(old.summary):
             return _Record(site_id, summary, self._clock.wall_ms() / 1_000)

@@ -87,7 +87,7 @@ class Outbox(Service):
 
     async def _lifespan(self) -> AsyncIterator[None]:
         with contextlib.suppress(OSError):  # The disk may be full when it is needed.
-            self._directory.mkdir(exist_ok=True)
+            self._directory.mkdir(mode=0o700, exist_ok=True)
         async with run_tasks(self._save_continually):
             yield
         await self.save()

@@ -154,14 +154,14 @@ def test_page_of_one_client_is_never_requested() -> None:
     assert decide(plan, UNLISTED, NOW_S + 2) == ExpiryDecision.WAIT
 
 
-def test_gap_makes_files_outdated_only_if_it_finds_a_change() -> None:
+def test_gap_makes_copies_outdated_only_if_it_finds_a_change() -> None:
     plan = make_warm_plan(keys := list_keys(5))
     plan.record_gap(NOW_S + 1)
     pop_checks(plan, NOW_S + 1)
-    assert plan.pages.cutoffs[:2] == (NOW_S + 1, -inf)
+    assert plan.pages.cutoffs[:2] == (-inf, -inf)
     record(plan, Fetched(keys[1], Outcome.CHANGED), NOW_S + 2)
     pop_checks(plan, NOW_S + 20)
-    assert plan.pages.cutoffs.files_s == NOW_S + 20
+    assert plan.pages.cutoffs[:2] == (NOW_S + 20, NOW_S + 20)
 
 
 @pytest.mark.parametrize(

@@ -17,7 +17,8 @@ import pytest
 
 from neuro import native
 from neuro.config import load_config
-from neuro.features.learning.eviction.service import FILE_NAME, EvictionService
+from neuro.config.data_files import EVICTION_WEIGHTS
+from neuro.features.learning.eviction.service import EvictionService
 from neuro.features.learning.train import eviction_job
 from neuro.features.learning.train.eviction_task import EvictionTask
 from tests.engine.slab.slab_driver import MIB, request_object
@@ -102,20 +103,26 @@ async def test_job_waits_for_requests_of_the_current_sample(
     slab.close()
 
 
+def test_unreadable_weights_are_kept_and_the_pretrained_ones_are_used(tmp_path: Path) -> None:
+    EVICTION_WEIGHTS.locate(tmp_path).write_bytes(ADMITS_NOTHING + bytes(32))
+    slab = native.Slab(8 * MIB, hash_key=(1, 2))
+    assert make_service(tmp_path, slab).describe()["policy"] == "PPO, pretrained"
+    assert (tmp_path / "eviction-weights.unreadable-1").exists()
+    slab.close()
+
+
 @pytest.mark.slow
-async def test_invalid_weights_select_the_formula_until_a_job_replaces_them(
+async def test_weights_that_beat_the_formula_are_activated(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     pytest.importorskip("torch", reason="the extra `train` is not installed")
-    (tmp_path / FILE_NAME).write_bytes(ADMITS_NOTHING + bytes(32))
     slab = native.Slab(8 * MIB, hash_key=(1, 2))
     task = EvictionTask(service := make_service(tmp_path, slab))
-    assert service.describe()["policy"] == "formula"
-    assert "so the formula decides" in task.status().load_error
 
     await send_sessions(service, slab, 8_000)
     assert task.status().collected > eviction_job.REQUESTS_MIN
     _, goal, _, capacity, _, active, requests = await task.prepare(tmp_path)
+    (tmp_path / "active").write_bytes(b"")  # The job then compares with the formula.
     monkeypatch.setattr(eviction_job, "ITERATIONS", 6)
     options = argparse.Namespace(
         goal=goal, capacity=int(capacity), active=Path(active), requests=Path(requests)

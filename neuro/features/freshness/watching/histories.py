@@ -96,7 +96,7 @@ class Histories(Service):
     """
 
     def __init__(self, directory: Path | None, clock: Clock, *, has_restored_cache: bool) -> None:
-        self._path = None if directory is None else directory / SITE_CHANGES.pattern
+        self._path = None if directory is None else SITE_CHANGES.locate(directory)
         self._clock = clock
         self._is_unsaved = asyncio.Event()
         self._saving = asyncio.Lock()
