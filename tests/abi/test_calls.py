@@ -77,9 +77,9 @@ def test_a_function_of_an_engine_needs_one_that_is_running() -> None:
 def test_a_side_effect_happens_once_however_much_memory_the_arguments_leave() -> None:
     # 2,048 keys take exactly the working memory of the first attempt.
     counts = range(2_040, 2_056)
-    with EngineDriver() as driver:
-        previous = [calls.begin_purge(driver.engine, Selectors([b"key"] * each)) for each in counts]
-    assert previous == list(range(len(counts)))
+    for count in counts:
+        with EngineDriver() as driver:  # A repeated call would return the number of the first.
+            assert calls.begin_purge(driver.engine, Selectors([b"key"] * count)) == 0
 
 
 def test_a_selection_of_a_layout_skips_the_other_fields() -> None:
