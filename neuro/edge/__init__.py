@@ -3,7 +3,8 @@
 In the order in which a request passes through them:
 
 - `sites` compiles the site table and its rules. `geo_databases` loads the files for country and ASN
-  conditions (zig/src/net/geo_database.zig).
+  conditions (zig/src/net/geo_database.zig). `site_cutoffs` makes all cached responses of a site
+  outdated, as after a change of its settings.
 - `router` passes on the requests that the node serves itself.
 - `peers` fetches a miss from another node, and `origins` from an origin. `files` serves a directory
   as an origin.

@@ -26,11 +26,11 @@ from neuro.edge.origins.stats_summary import collect_origin_stats
 from neuro.edge.origins.url_origin_stats import OriginCosts
 from neuro.edge.peers.service import PeerService
 from neuro.edge.router import Router
+from neuro.edge.site_cutoffs import SiteCutoffs
 from neuro.edge.sites.cache_decision_log import DecisionLog
 from neuro.edge.sites.cache_rules_hash import digest_rules
 from neuro.edge.sites.challenge_page import derive_keys
 from neuro.edge.sites.site import Site
-from neuro.edge.sites.site_cutoffs import SiteCutoffs
 from neuro.edge.sites.site_identity import SiteIdFile
 from neuro.edge.sites.site_origins import SiteOrigins
 from neuro.edge.sites.site_policy_builder import make_policy
@@ -58,7 +58,7 @@ if TYPE_CHECKING:
 
     from neuro.edge.feature import Features
     from neuro.edge.peers.service import PeerServiceParts
-    from neuro.edge.sites.site_cutoffs import Summary
+    from neuro.edge.site_cutoffs import Summary
     from neuro.edge.sites.site_identity import SiteIds
     from neuro.edge.sites.site_rules import SiteRules
     from neuro.engine.settings import (

@@ -3,7 +3,6 @@
 From the configuration to the engine:
 
 1. `site_policy_builder` applies the presets, and `site_identity` assigns each site its ID.
-   `site_cutoffs` makes the site's cached responses outdated if its settings have changed.
 2. `compiler` and `condition_encoding` build the rows of a `rule_table`. `challenge_page` and
    `navigation_retry` have the scripts of the proof-of-work challenge
    (zig/src/rules/access/challenge.zig).

@@ -56,7 +56,7 @@ HANDOVER_WAIT_S: Final = 5.0
 
 
 class ClusterInvalidation(Service):
-    """Background service that turns changed URLs into purges. `control` is None without a cluster."""
+    """Service that turns changed URLs into purges. `control` is None without a cluster."""
 
     def __init__(
         self,

@@ -2,7 +2,7 @@
 
 That is the case if write requests exceed their budget, an outbox overflows or cannot be read, a
 response invalidates a cache group, or a node ends with a write marker. The cutoff then makes every
-node revalidate the site's responses (neuro.edge.sites.site_cutoffs).
+node revalidate the site's responses (neuro.edge.site_cutoffs).
 
 In a cluster, a soft purge carries the cutoff, so it reaches the nodes that are down, and
 peers apply it before they share a copy.
@@ -102,7 +102,7 @@ class _Losses:
 
 
 class LostInvalidations(Service):
-    """Service that turns losses into cutoffs. After its exit, it saves them for the next process."""
+    """Service that turns losses into cutoffs. After its exit, it saves them for the next start."""
 
     def __init__(
         self, edge: EdgeService, purger: Purger, control: Control | None, data_dir: Path

@@ -166,7 +166,7 @@ class Outbox(Service):
                     self._known_files.add(self._unsaved_marker)
 
     async def wait_for_adoption(self, timeout_s: float) -> None:
-        """Wait until another process has deleted the saved files, which it does after the commit."""
+        """Wait until another process has committed the saved purges, and deleted their files."""
         await wait_until(lambda: not any(map(os.path.exists, self._known_files.copy())), timeout_s)
 
     # ------------------------------------------------------------- sending

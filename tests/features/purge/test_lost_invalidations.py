@@ -189,7 +189,7 @@ async def test_steady_writes_store_the_marker_once(nodes: Nodes, trio: list[Node
     assert nodes.cluster.system_write_count == 1
 
 
-async def test_write_without_a_quorum_is_answered_and_marked_later(
+async def test_write_without_a_quorum_succeeds_and_is_marked_later(
     nodes: Nodes, trio: list[Node]
 ) -> None:
     trio[0].member.disconnect()

@@ -12,7 +12,7 @@
 //! watcher stops, its permission to serve expired pages ends, but the cutoffs remain.
 //!
 //! Every site, also one without background checks, can have one more cutoff, which applies to all
-//! of its responses on this node (neuro/edge/sites/site_cutoffs.py).
+//! of its responses on this node (neuro/edge/site_cutoffs.py).
 
 const std = @import("std");
 const sys = @import("../sys.zig");

@@ -190,8 +190,8 @@ class Watchers(Service):
         self.observer.index_sites()
         self._checker.header_changes.retain_sites(self._edge.sites.titles)
         if not self._edge.settings.lacks_revision:  # Otherwise, the sites are not known yet.
-            sites = self._edge.settings.sites
-            checked_titles = (each.title for each in sites if each.rules and each.rules.has_checks)
+            configs = filter(None, (each.rules for each in self._edge.settings.sites))
+            checked_titles = (config.title for config in configs if config.has_checks)
             self.histories.retain_sites(self._edge.sites.titles, checked_titles)
         self.lists.retain_sites(self.sites)
         self._publications.retain_sites(self.sites)

@@ -195,8 +195,8 @@ class Node:
             open_checked=tuple,
             list_open=lambda: [*self._sites.values()],
         )
-        rules = SimpleNamespace(has_checks=True)
-        site_settings = [SimpleNamespace(title=title, rules=rules) for title in self._titles]
+        configs = (SimpleNamespace(title=title, has_checks=True) for title in self._titles)
+        site_settings = [SimpleNamespace(rules=config) for config in configs]
         previous = "killed" if self.disk.files else "none"
         is_serving = asyncio.Event()
         is_serving.set()

@@ -40,7 +40,7 @@ pub fn tryRejectOldCopy(miss: *Miss, scratch: *Scratch) Error!bool {
     {
         return false;
     }
-    const currency = try judgeResponse(miss, scratch);
+    const currency = try evaluateResponse(miss, scratch);
     if (currency == .current) return false;
     switch (miss.origin.shield_use) {
         .lookup => miss.origin.shield_use = .refresh,
@@ -58,7 +58,7 @@ pub fn tryRejectOldCopy(miss: *Miss, scratch: *Scratch) Error!bool {
     return true;
 }
 
-fn judgeResponse(miss: *const Miss, scratch: *Scratch) Scratch.Error!Currency {
+fn evaluateResponse(miss: *const Miss, scratch: *Scratch) Scratch.Error!Currency {
     const input, const loop, const fetch = .{ &miss.input, miss.loop(), miss.fetch.? };
     var temporary = scratch.*;
     const headers = try Headers.parse(&temporary, fetch.reading.head.lines);

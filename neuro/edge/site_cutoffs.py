@@ -195,5 +195,5 @@ def _decode(content: bytes) -> dict[str, _Record]:
 
 def _decode_version_1(content: bytes) -> dict[str, _Record]:
     row = tuple[bytes, bool, list[list[str]], float | None]
-    _, rows = make_reader(tuple[str, dict[str, row]])(msgpack.unpackb(content))  # type: ignore[valid-type]
+    _, rows = make_reader(tuple[str, dict[str, row]])(msgpack.unpackb(content))
     return {title: _Record(None, Summary(*each[:3]), each[3]) for title, each in rows.items()}
