@@ -778,6 +778,15 @@ def begin_purge(engine: Engine, selectors: Selectors) -> int | None:
     return result
 
 
+def begin_history(engine: Engine) -> None:
+    """Record that an earlier process may have had writes and purges, which a shield's copies
+    precede.
+
+    Calls `begin_history` in zig/src/interface/engine_functions.zig.
+    """
+    call_engine(engine, "begin_history")
+
+
 def set_pending_purges(engine: Engine, after: int | None) -> None:
     """Set the sequence number after which the slab does not enforce purges yet, or null if it
     enforces all of them.

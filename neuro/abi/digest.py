@@ -7,4 +7,4 @@ from __future__ import annotations
 
 from typing import Final
 
-INTERFACE_DIGEST: Final = 0x6D0D478666B25A6B
+INTERFACE_DIGEST: Final = 0x9760EC3F4BBD7B4B

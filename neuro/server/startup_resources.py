@@ -364,7 +364,7 @@ def open_store(config: Config, supervisor: Channel | None = None) -> ObjectStore
             except OSError as error:
                 if error.errno != errno.EUCLEAN:
                     raise
-            _remove_damaged_cache(path, node.cache_size_bytes)
+            _set_damaged_cache_aside(path, node.cache_size_bytes)
             return open_file()
     except SlabFull as error:
         raise StartError(
@@ -386,21 +386,23 @@ def open_store(config: Config, supervisor: Channel | None = None) -> ObjectStore
         ) from error
 
 
-def _remove_damaged_cache(path: Path, size_bytes: int) -> None:
-    """Set a damaged cache file aside, or delete it if the disk has no space for another one.
+def _set_damaged_cache_aside(path: Path, size_bytes: int) -> None:
+    """Rename a damaged cache file, which may have uploads.
 
     Raises:
-        OSError: The file cannot be deleted.
+        StartError: The disk has no space for another one.
     """
     reason = "its superblock is corrupt, it is truncated, or 5 processes exited while scanning it"
     wanted_bytes = size_bytes + size_bytes // SIZE_PER_CHECKSUM_BYTE + FREE_BYTES_MIN
     # With a symbolic link, the operator has put the cache on another disk.
     file = path.resolve()
-    if shutil.disk_usage(file.parent).free >= wanted_bytes:
-        set_aside(file, reason)
-    else:
-        file.unlink()
-        _log.warning("damaged cache file deleted", extra={"file": str(file), "reason": reason})
+    if shutil.disk_usage(file.parent).free < wanted_bytes:
+        raise StartError(
+            f"the cache file `{file}` is damaged, and its disk has no space for a second one",
+            hint="the file was not changed; move it to another disk, or delete it, to start "
+            "without its uploads and cached responses",
+        )
+    set_aside(file, reason)
 
 
 def close_store(store: ObjectStore) -> None:

@@ -10,6 +10,7 @@ a crash leaves one complete version. An unreadable file is renamed, so that no s
 
 from __future__ import annotations
 
+import errno
 import logging
 import os
 import re
@@ -41,6 +42,9 @@ _CONTENT_ERRORS: Final = (
     *(ArithmeticError, RecursionError, NeuroCacheError),
 )
 """What a decoder raises if the content does not have the expected syntax or structure."""
+
+_RESOURCE_ERRORS: Final = (errno.EMFILE, errno.ENFILE, errno.ENOMEM)
+"""They say nothing about the file, which therefore keeps its name."""
 
 type Decoder[T] = Callable[[bytes], T]
 
@@ -123,7 +127,10 @@ class StoredFormat:
         except FileNotFoundError, NotADirectoryError:
             return None
         except (OSError, ValueError) as error:
-            set_aside(path, str(error))
+            if isinstance(error, OSError) and error.errno in _RESOURCE_ERRORS:
+                _log.warning("state file not read", extra={"file": str(path), "reason": str(error)})
+            else:
+                set_aside(path, str(error))
             return None
 
     def write(self, path: Path, content: bytes, *, is_durable: bool = True) -> None:

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import errno
 import json
 from typing import TYPE_CHECKING
+from unittest.mock import patch
 
 import msgpack
 import pytest
@@ -47,6 +49,13 @@ def test_a_saved_file_is_loaded_and_a_missing_one_is_not_logged(
     assert NOTES.save(path, encode("new"))
     assert NOTES.load(path, decode) == "new"
     assert not caplog.records
+
+
+def test_a_lack_of_file_descriptors_is_not_damage(tmp_path: Path) -> None:
+    (path := tmp_path / "a").write_bytes(encode("kept"))
+    with patch.object(type(path), "open", side_effect=OSError(errno.EMFILE, "too many files")):
+        assert NOTES.load(path, decode) is None
+    assert NOTES.load(path, decode) == "kept"
 
 
 def test_an_older_file_is_converted_without_being_changed(tmp_path: Path) -> None:

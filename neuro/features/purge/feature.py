@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import contextlib
-from functools import partial
 from typing import TYPE_CHECKING, Final
 
+from neuro.abi import calls
 from neuro.edge.feature import Feature
 from neuro.errors import StartError
 from neuro.features.purge.announced_paths import AnnouncedPaths
@@ -14,14 +14,11 @@ from neuro.features.purge.history import PurgeHistory
 from neuro.features.purge.http_purge_handler import PurgeMethod
 from neuro.features.purge.lag_monitor import PurgeLagMonitor
 from neuro.features.purge.log import PURGE_LOG_NAME, LocalPurgeLog
-from neuro.features.purge.lost_invalidations import (
-    LostInvalidations,
-    list_cut_off_sites,
-    may_advance_cutoffs,
-)
+from neuro.features.purge.lost_invalidations import LostInvalidations
 from neuro.features.purge.purger import Purger
 from neuro.features.purge.status import PurgeStats
 from neuro.telemetry.alerts import make_alerts
+from neuro.util import file_status
 from neuro.util.clock import read_boot_time_s
 from neuro.util.deadlines import scale_deadline
 from neuro.util.service import run_tasks
@@ -31,7 +28,6 @@ if TYPE_CHECKING:
     from collections.abc import (
         AsyncIterator,
         Iterator,
-        Sequence,
     )
 
     from neuro.cluster.coordination.rewind_alert import LostState
@@ -39,7 +35,6 @@ if TYPE_CHECKING:
     from neuro.config import Config
     from neuro.edge.service import EdgeService
     from neuro.edge.sites.site_table import SiteTable
-    from neuro.engine.cache.purge_rule import Purge
     from neuro.engine.settings import EdgeSettings
     from neuro.features.purge.history import PurgeListener
     from neuro.telemetry.schemas.status import Alert
@@ -72,6 +67,9 @@ class PurgeFeature(Feature):
         self._edge = edge
         self._control = control
         self._has_cache = has_cache
+        has_log = file_status.exists(config.node.data_dir / PURGE_LOG_NAME)
+        if has_log or edge.store.restore_status().previous != "none":
+            calls.begin_history(edge.engine)
         self._log = _open_purge_log(config)
         self.history = PurgeHistory(edge.engine)
         self.purger = Purger(
@@ -81,11 +79,11 @@ class PurgeFeature(Feature):
             edge.clock,
             # A bound method would keep the site table that a reload replaces.
             lambda selector: edge.sites.normalize_selector(selector),  # noqa: PLW0108
-            self._advance_cutoffs,
+            lambda purges: self._losses.apply(purges),  # noqa: PLW0108
         )
         data_dir = config.node.data_dir
-        self._losses = losses = LostInvalidations(edge, self.purger, control, data_dir)
-        self.add_listener(losses)
+        losses = LostInvalidations(edge, self.purger, control, data_dir)
+        self._losses: LostInvalidations = losses
         self._announced = AnnouncedPaths(self.purger, edge.queries, losses, control, data_dir)
         self._invalidation = ClusterInvalidation(config, edge, self.purger, losses, control)
         self.request_services = (
@@ -139,10 +137,6 @@ class PurgeFeature(Feature):
     def report_loss(self, authority: bytes, cause: str) -> None:
         """Have all nodes revalidate the site of a host, at a limited rate. `cause` is logged."""
         self._losses.report(authority, cause)
-
-    async def _advance_cutoffs(self, purges: Sequence[Purge]) -> None:
-        if purges := [each for each in purges if may_advance_cutoffs(each)]:
-            await self._edge.cutoffs.advance(partial(list_cut_off_sites, purges))
 
     def add_listener(self, listener: PurgeListener) -> None:
         """Report each later purge to another feature."""

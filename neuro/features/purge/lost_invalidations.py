@@ -24,6 +24,7 @@ from neuro.abi import topics
 from neuro.abi.records import IncompleteCause
 from neuro.engine.cache.purge_rule import Selector, SelectorKind
 from neuro.features.purge.outbox import Outbox
+from neuro.util.bounded_table import BoundedTable
 from neuro.util.key_parts import split_key
 from neuro.util.service import Service, run_tasks
 from neuro.util.token_bucket import TokenBucket
@@ -51,6 +52,8 @@ WAIT_S_MAX: Final = 60.0
 BURST: Final = 5
 INTERVAL_S: Final = 300.0
 """A site has `BURST` cutoffs without a delay, and then one per this interval."""
+APPLIED_KEPT: Final = 1_024
+"""More than the purges that a node applies in one batch."""
 ALL_SITES: Final = Selector(SelectorKind.ALL, b"")
 
 
@@ -60,7 +63,7 @@ def select_site(table: SiteTable, authority: bytes) -> Selector:
     return Selector(SelectorKind.HOST, host.encode("ascii")) if host else ALL_SITES
 
 
-def may_advance_cutoffs(purge: Purge) -> bool:
+def _may_advance_cutoffs(purge: Purge) -> bool:
     """Whether a purge stands for lost invalidations.
 
     That includes a purge by tag. A shield removes the tags from its responses, so such a purge
@@ -70,8 +73,8 @@ def may_advance_cutoffs(purge: Purge) -> bool:
     return has_tag or purge.actor in _ACTORS
 
 
-def list_cut_off_sites(purges: Iterable[Purge], table: SiteTable) -> Iterator[str]:
-    """Yield the names of the sites whose cutoffs advance for purges that `may_advance_cutoffs`."""
+def _list_cut_off_sites(purges: Iterable[Purge], table: SiteTable) -> Iterator[str]:
+    """Yield the names of the sites whose cutoffs advance because of these purges."""
     for purge in purges:
         if purge.actor in _ACTORS:
             yield from _list_titles(purge.selectors, table)
@@ -111,6 +114,9 @@ class LostInvalidations(Service):
         self._purger = purger
         self._control = control
         self._sites: dict[Selector, _Losses] = {}
+        self._reserved: set[Selector] = set()
+        self._applied: BoundedTable[int, None] = BoundedTable(APPLIED_KEPT)  # By hash.
+        self._has_exited = False
         self._now_s = asyncio.get_running_loop().time
         self.outbox = Outbox(data_dir, "lost", self.report_purge)
         edge.queries.register(topics.INVALIDATION_INCOMPLETE, self._handle_report)
@@ -118,6 +124,7 @@ class LostInvalidations(Service):
     async def _lifespan(self) -> AsyncIterator[None]:
         async with run_tasks(partial(self.outbox.send, self._commit, is_due=self._is_due)):
             yield
+        self._has_exited = True
 
     def report(self, authority: bytes, cause: str) -> None:
         """Record that an invalidation of the site of a host may be lost."""
@@ -142,17 +149,36 @@ class LostInvalidations(Service):
         for site in sites:
             _log_loss(site, "a node has ended after a write request")
 
+    async def reserve(self, sites: Iterable[Selector]) -> None:
+        """Durably queue cutoffs that only the next process commits, unless `cancel` follows."""
+        for site in sites:
+            if not self.outbox.is_pending(site, CRASH_ACTOR):
+                self._reserved.add(site)
+                self.outbox.add(site, CRASH_ACTOR)
+        await self.outbox.save()
+
+    def cancel(self) -> None:
+        """Drop the cutoffs of `reserve`."""
+        while self._reserved:
+            self.outbox.remove(self._reserved.pop(), CRASH_ACTOR)
+
     async def flush(self) -> None:
         """Advance the cutoffs that the rate limit delays, because this process is ending."""
         await self.outbox.flush(self._advance)
 
-    def on_purge_begun(self, purge: Purge) -> None:
-        """Count the cutoffs of all nodes toward one rate limit."""
-        if purge.actor == LOSS_ACTOR:
-            self._charge(purge.selectors)
-
-    def on_purge_ended(self, purge: Purge) -> None:
-        """Do nothing. A `PurgeListener` needs this method."""
+    async def apply(self, purges: Iterable[Purge]) -> None:
+        """Advance the cutoffs for purges that this node is about to log."""
+        # A node whose disk fails repeats the cluster's purges, which have sequence numbers.
+        relevant = filter(_may_advance_cutoffs, purges)
+        new = [each for each in relevant if hash(each) not in self._applied]
+        for purge in new:
+            if purge.sequence:
+                self._applied[hash(purge)] = None
+            # The recent cutoffs of all nodes count toward one rate limit.
+            if purge.actor == LOSS_ACTOR and self._edge.clock.wall_s() < purge.at_s + INTERVAL_S:
+                self._charge(purge.selectors)
+        if new:
+            await self._edge.cutoffs.advance(partial(_list_cut_off_sites, new))
 
     @property
     def _is_alone(self) -> bool:
@@ -168,13 +194,16 @@ class LostInvalidations(Service):
     def _knows_all_groups(self, authority: bytes) -> bool:
         """Whether the engine's index of cache groups has all of a site's current responses.
 
-        It lacks those of other nodes, and those from before the start until they are revalidated.
+        It lacks those of other nodes and of the next process, and those from before the start until
+        they are revalidated.
         """
         has_cutoff = select_site(self._edge.sites, authority) in self._sites
         is_restored = self._edge.store.restore_status().previous != "none"
-        return self._is_alone and (has_cutoff or not is_restored)
+        return self._is_alone and not self._has_exited and (has_cutoff or not is_restored)
 
     def _is_due(self, site: Selector) -> bool:
+        if site in self._reserved:
+            return False
         now_s = self._now_s()
         # A site is unknown if the previous process has reported it.
         return self._sites.setdefault(site, _Losses(now_s, now_s)).is_due(now_s)
@@ -186,7 +215,7 @@ class LostInvalidations(Service):
             losses = self._sites[site]
             losses.first_s = started_s
             if losses.last_s + PAUSE_S > started_s:  # Unreported losses may follow the cutoff.
-                self.outbox.add(site, LOSS_ACTOR)
+                self.outbox.add(site, actor)
 
     async def _advance(self, sites: Sequence[Selector], actor: str) -> None:
         if self._is_alone:  # Unlike a purge, this works on a full disk.

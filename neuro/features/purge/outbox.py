@@ -111,6 +111,12 @@ class Outbox(Service):
         self._has_additions.set()
         return True
 
+    def remove(self, selector: Selector, actor: str) -> None:
+        """Drop a pending purge. It must not have been due."""
+        if self._pending.pop(_Entry(actor, selector), None) is not None:
+            self._pending_bytes -= len(selector.text)
+            self._is_unsaved.set()
+
     def is_pending(self, selector: Selector, actor: str) -> bool:
         """Whether no purge has been committed that started after the last `add`."""
         return _Entry(actor, selector) in self._pending
@@ -167,7 +173,15 @@ class Outbox(Service):
 
     async def wait_for_adoption(self, timeout_s: float) -> None:
         """Wait until another process has committed the saved purges, and deleted their files."""
-        await wait_until(lambda: not any(map(os.path.exists, self._known_files.copy())), timeout_s)
+
+        def is_adopted() -> bool:
+            return not any(map(os.path.exists, self._known_files.copy()))
+
+        await wait_until(is_adopted, timeout_s)
+        is_saved = not self._is_unsaved.is_set() and not self._file_lock.locked()
+        if is_saved and self._known_files and is_adopted():  # Later snapshots need not repeat them.
+            self._pending.clear()
+            self._pending_bytes = 0
 
     # ------------------------------------------------------------- sending
 

@@ -7,7 +7,8 @@ committed. Only that first write waits for the log.
 
 A marker is abandoned if its node has no lease, or runs another process. The cutoffs of its sites
 then advance on all nodes. This needs neither the node's disk nor its return, and a node that
-crashes without recent writes costs no revalidation.
+crashes without recent writes costs no revalidation. A node that cannot store its marker, as without
+a quorum, saves the cutoffs on its disk instead, for its next start.
 """
 
 from __future__ import annotations
@@ -48,10 +49,11 @@ TRUSTED_S: Final = 15
 KEPT_S: Final = 2.0 * TRUSTED_S
 """How long a site stays in the marker after a query, so that steady writes never change it."""
 WAIT_S: Final = scale_deadline(1.0)
-"""How long a write waits for its marker. Without a quorum, nodes revalidate anyway."""
+"""How long one attempt to store the marker may take."""
 RETRY_S: Final = 1.0
 IDLE_S: Final = 3_600.0
-_ALL_HOSTS: Final = b"*"
+_ALL_HOSTS: Final = b"ALL"
+"""No host pattern has capitals."""
 
 
 class WriteMarkers(Service):
@@ -115,7 +117,10 @@ class WriteMarkers(Service):
         while True:
             count = len(self._held)
             self._drop_quiet_sites()
-            await self._try_publish()
+            if await self._try_publish():
+                self._losses.cancel()
+            else:
+                await self._losses.reserve(self._kept_until_s)
             for query in self._held[:count]:
                 self._release(query)
             del self._held[:count]
@@ -129,16 +134,20 @@ class WriteMarkers(Service):
             kept = self._kept_until_s.items()
             self._kept_until_s = {site: until_s for site, until_s in kept if until_s > now_s}
 
-    async def _try_publish(self) -> None:
-        """Update the marker. Another node deletes it if this one loses its lease."""
+    async def _try_publish(self) -> bool:
+        """Update the marker, and return whether that has worked. It needs a lease to last."""
         value = _encode(self._kept_until_s)
-        if self._plane.own is None or self._plane.system.get(self._name) == value:
-            return
+        if self._plane.own is None:
+            return False
+        if self._plane.system.get(self._name) == value:
+            return True
         try:
             async with asyncio.timeout(WAIT_S):
                 await self._plane.system.put(self._name, value)
         except (NeuroCacheError, TimeoutError) as error:
             _log.debug("write marker not stored", extra={"reason": str(error)})
+            return False
+        return True
 
     def _release(self, query: Query[None]) -> None:
         sites = self._edge.sites

@@ -4,18 +4,20 @@ from __future__ import annotations
 
 import os
 import re
+import shutil
 import signal
 import subprocess
 import sys
+from types import SimpleNamespace
 from typing import TYPE_CHECKING
 
 import pytest
 
 from neuro.cluster.join.join_token import JoinToken, generate_secret
 from neuro.cluster.pki.key_list import CA_HASH_BYTES
-from neuro.config import data_files
+from neuro.config import data_files, load_config
 from neuro.errors import StartError
-from neuro.server.startup_resources import DataDirectory
+from neuro.server.startup_resources import DataDirectory, open_store
 from neuro.util.units import Address
 from tests.engine.slab.arena_file import edit_superblock
 from tests.support.node_process import request, served, wait_until
@@ -121,6 +123,17 @@ def test_a_cache_file_with_another_layout_is_rejected_and_kept(tmp_path: Path) -
     with pytest.raises(AssertionError, match=message), served(tmp_path, "--cache-size", "16MiB"):
         pass
     assert arena.read_bytes() == before
+
+
+def test_a_damaged_cache_file_is_kept_also_without_space_for_another(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (arena := tmp_path / "arena").write_bytes(content := b"\xc1" * (16 << 20))
+    monkeypatch.setattr(shutil, "disk_usage", lambda _: SimpleNamespace(free=0))
+    config = load_config({"--data": str(tmp_path), "--cache-size": "16MiB"}, {}).config
+    with pytest.raises(StartError, match="is damaged, and its disk has no space"):
+        open_store(config)
+    assert arena.read_bytes() == content
 
 
 @pytest.mark.slow

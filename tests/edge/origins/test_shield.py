@@ -156,3 +156,24 @@ async def test_failing_origin_brings_back_an_outdated_copy_but_no_purged_one(
         await origin.stop()
         reply = await edge.get(b"/page")
     assert (reply.status >= 500) if is_purged else (reply.body == b"old")
+
+
+@pytest.mark.parametrize(
+    ("status", "line", "served"),
+    [
+        (b"200 OK", FRESH, b"provoked"),
+        (b"200 OK", b"Cache-Control: no-store", b"page"),
+        (b"404 Not Found", FRESH, b"page"),
+        (b"302 Found", b"Location: /challenge", b"page"),
+    ],
+)
+async def test_refresh_directive_cannot_evict_a_response(
+    origin: ScriptedOrigin, tmp_path: Path, status: bytes, line: bytes, served: bytes
+) -> None:
+    async with open_edge(tmp_path, origin.url, "") as edge:
+        origin.gives(b"/page", b"page", FRESH)
+        await edge.get(b"/page")
+        origin.gives(b"/page", b"provoked", line, status=status)
+        assert (await edge.get(b"/page", b"Cache-Control: neurocache-refresh")).body == b"provoked"
+        assert (await edge.get(b"/page")).body == served
+    assert len(origin.requests) == 2

@@ -172,6 +172,9 @@ class FakeEngine(EngineStub):
     def set_write_marker(self, _site_id: int, duration_s: int) -> None:
         self.trusted_s = duration_s
 
+    def begin_history(self) -> None:
+        pass
+
     def block_rules(self, rules_digest: bytes) -> None:
         self.blocked_rules.append(rules_digest)
 

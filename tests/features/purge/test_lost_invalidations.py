@@ -199,7 +199,44 @@ async def test_write_without_a_quorum_succeeds_and_is_marked_later(
     assert list(nodes.cluster.system.values()) == [b"site.test"]
 
 
+@pytest.mark.parametrize("restarts", [False, True])
+async def test_write_without_a_marker_is_saved_for_the_next_start(
+    trio: list[Node], restarts: bool
+) -> None:
+    trio[1].member.disconnect()
+    await write(trio[1].engine, "a")
+    files = {file: file.read_bytes() for file in trio[1].directory.glob("purge-outbox/lost-*")}
+    if restarts:
+        await crash(trio[1])
+        for file, content in files.items():
+            file.write_bytes(content)
+        await trio[1].start()
+    else:
+        trio[1].member.connect()
+    await asyncio.sleep(WAIT_S_MAX)
+    assert list_sites(trio[0]) == (["site.test"] if restarts else [])
+
+
+async def test_member_with_a_failing_disk_applies_a_cutoff_once(trio: list[Node]) -> None:
+    trio[2].disk.fail()
+    report(trio[0])
+    await asyncio.sleep(WAIT_S_MAX)
+    assert list_sites(trio[2]) == ["site.test"]
+
+
 # -- Restarts
+
+
+async def test_cache_group_that_outlasts_a_restart_causes_a_cutoff(standalone: Node) -> None:
+    old_feature, old_engine = standalone.feature, standalone.engine
+    await standalone.stop(has_requests=True)
+    standalone.slab.previous = "none"  # The old process still sees the state of its own start.
+    report(standalone, IncompleteCause.CACHE_GROUPS)
+    await standalone.start()
+    await write(old_engine, "a")
+    await asyncio.sleep(SOON_S)
+    assert list_sites(standalone) == ["site.test"]
+    await end_requests(old_feature)
 
 
 @pytest.mark.parametrize("is_member", [False, True])
@@ -220,6 +257,7 @@ async def test_write_that_outlasts_a_restart_is_purged_before_its_response(
         assert old_engine.batch_number > batch_number > 0
     await end_requests(old_feature)
     assert not node.cutoffs
+    assert [len(purge.selectors) for purge in node.feature.history.recent if purge.at_s] == [1, 1]
 
 
 async def test_write_that_outlasts_a_restart_on_a_full_disk_causes_a_cutoff(

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import contextlib
 import json
+import os
 import random
 import resource
 import signal
@@ -214,12 +215,12 @@ class Deployment:
 
     def damage_records(self, number: int, change: Callable[[], None]) -> None:
         self.stop(number, change)
-        for name in ("site-changes", "site-settings"):
+        for name in self.random.choice([("site-changes", "site-settings"), ("arena",)]):
             file = self.cluster.make_directory(number) / "data" / name
             if self.random.random() < 0.5:
                 file.unlink()
             else:
-                file.write_bytes(file.read_bytes()[:-5])
+                os.truncate(file, file.stat().st_size // 2)
 
     def change_hosts(self, _number: int, change: Callable[[], None]) -> None:
         change()
@@ -253,6 +254,10 @@ class Deployment:
         if number not in self.cluster.nodes:
             self.start(number)
         self.cluster.wait_until_ready()
+        # On one node, these have no delay. test_lost_invalidations.py tests the other delays.
+        is_immediate = change in (self.write, self.purge) and self.layout != "cluster"
+        for node in self.list_running() if is_immediate else ():
+            assert self.get(node, host, paths[1])[0] >= self.acknowledged[paths[1]], self.log
         self.check([(host, paths[1])])
 
 

@@ -108,7 +108,6 @@ pub const Engine = struct {
         self.mapping = mapping;
         self.slab = slab;
         self.shared.options = options.*;
-        self.shared.started_us = sys.monotonicMicroseconds();
         self.shared.rate_limits = @ptrCast(@alignCast(rate_limits));
         self.shared.buffer_budget.bytes_max = options.buffer_bytes_max;
         self.shared.waiting.count_max = options.requests_in_flight_max;

@@ -125,6 +125,8 @@ pub fn storeOrPass(miss: *Miss, scratch: *Scratch) Error!void {
         return applyHead(miss, fetch, scratch, &response, stored);
     }
 
+    if (displacesOnDemand(miss, head.status)) miss.cache.store_rejection = .request_no_cache;
+
     try slices.interpret(
         &miss.slices,
         &miss.input,
@@ -179,6 +181,14 @@ pub fn storeOrPass(miss: *Miss, scratch: *Scratch) Error!void {
         },
         .pass => |reason| try passUncacheable(miss, fetch, scratch, &response, reason),
     }
+}
+
+/// Whether a client has demanded a refresh, and the response is not a new version of the stored
+/// one. The client may have provoked it, as with a user agent that the origin redirects.
+fn displacesOnDemand(miss: *const Miss, status: u16) bool {
+    const stale = miss.cache.stale orelse return false;
+    return cache_control.demandsRefresh(miss.input.request.message.headers) and
+        status != stale.status() and status != 206;
 }
 
 /// Whether the form fields of a page allow sharing it. If not, the miss waits for the rest of the
@@ -456,6 +466,7 @@ fn passUncacheable(
     const is_particular = miss.input.isAnonymous() or
         request.headers.has("authorization") or
         Lines.find(miss.origin.head.headers, "range") != null or
+        cache_control.demandsRefresh(request.headers) or
         miss.cache.reason == .consent_cookie or
         reason == .request_no_store or
         reason == .vary_values;
@@ -470,6 +481,7 @@ fn passUncacheable(
 }
 
 fn deleteStale(input: *const Input, cache: *const CacheUse) void {
+    if (cache_control.demandsRefresh(input.request.message.headers)) return;
     if (cache.stale) |stale| object_registration.delete(input.loop().slab, stale.key()) catch {};
 }
 

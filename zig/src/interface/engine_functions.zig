@@ -27,6 +27,7 @@ const Encoded = @import("../encoding.zig").Encoded;
 const Engine = @import("../engine/engine.zig").Engine;
 const Headers = @import("../http/headers.zig").Headers;
 const LockKey = @import("../shared/cache_lock.zig").Key;
+const writes = @import("../fetch/peers/writes.zig");
 const Scratch = @import("../http/scratch.zig").Scratch;
 const Selectors = @import("../slab/purge/purge_history.zig").Selectors;
 
@@ -186,7 +187,14 @@ pub fn begin_purge(engine: *Engine, selectors: Selectors) u64 {
     const previous = history.sequence.load(.seq_cst);
     _ = history.pending_after.fetchMin(previous, .seq_cst);
     engine.shared.recordPurge(engine.slab, selectors);
+    const now_us = sys.monotonicMicroseconds();
+    for (selectors.keys) |key| writes.recordPurge(&engine.shared, engine.slab, key, now_us);
     return previous;
+}
+
+/// Record that an earlier process may have had writes and purges, which a shield's copies precede.
+pub fn begin_history(engine: *Engine) void {
+    engine.shared.history_begins_us.store(sys.monotonicMicroseconds(), .seq_cst);
 }
 
 /// Set the sequence number after which the slab does not enforce purges yet, or null if it enforces

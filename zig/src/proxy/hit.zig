@@ -191,7 +191,7 @@ pub fn checkReuse(loop: *const LoopContext, request: *const Request, object: *Ob
     }
     if (mayHaveGrown(request, object)) return .undecided;
     const expires: u64 = object.expires();
-    if (demandsRefresh(request)) return .undecided;
+    if (mayDemandRefresh(request)) return .undecided;
     if (loop.wall_s < expires) {
         return if (mayForceRevalidation(request, object)) .undecided else .fresh;
     }
@@ -199,11 +199,12 @@ pub fn checkReuse(loop: *const LoopContext, request: *const Request, object: *Ob
     return if (loop.wall_s < expires + object.staleWhileRevalidate()) .stale else .undecided;
 }
 
-fn demandsRefresh(request: *const Request) bool {
+/// A quick test, after which fetch/lookup.zig parses the directives.
+fn mayDemandRefresh(request: *const Request) bool {
     if (!request.has(.cache_control) or request.is_object_api) return false;
     var values = request.values(.cache_control);
     while (values.next()) |value| {
-        if (std.mem.find(u8, value, cache_control.refresh_directive) != null) return true;
+        if (std.ascii.findIgnoreCase(value, cache_control.refresh_directive) != null) return true;
     }
     return false;
 }

@@ -31,11 +31,10 @@ const Slab = @import("../slab/slab.zig").Slab;
 const Queue = @import("queue.zig").Queue;
 const SpillSpace = @import("limits/spill_space.zig").SpillSpace;
 const ThreadPool = @import("thread_pool.zig").ThreadPool;
+const WriteHistory = @import("write_history.zig").WriteHistory;
 
 pub const Shared = struct {
     options: abi_types.Options,
-    /// The monotonic time at which the engine was created.
-    started_us: u64 = 0,
     saturation: Saturation = .{},
     events: Queue,
     rate_limits: *RateLimitBuckets,
@@ -56,6 +55,10 @@ pub const Shared = struct {
     advice_rate: SamplingRate = .{},
     cache_groups: CacheGroups = .{},
     purge_history: PurgeHistory = .{},
+    /// When URLs were last purged. Unlike `purge_history`, this stays accurate over many purges.
+    purged_urls: WriteHistory = .{},
+    /// The monotonic time before which the node's writes and purges are unknown, or 0.
+    history_begins_us: Atomic(u64) = .init(0),
     buffer_budget: BufferBudget,
     thread_pool: ThreadPool = .{},
     spill_space: SpillSpace = .{},

@@ -67,20 +67,22 @@ fn evaluateResponse(miss: *const Miss, scratch: *Scratch) Scratch.Error!Currency
     const age_s: u64 = @as(u64, freshness.parseAge(headers)) + age_margin_s;
     const fetched_us = fetch.started_us -| age_s * std.time.us_per_s;
     const key = input.primaryKey();
-    if (loop.shared.purge_history.matchesKey(loop.slab, key, fetched_us) or
-        writes.isWrittenSince(input, key, fetched_us))
+    if (loop.shared.purge_history.matchesPrefix(loop.slab, key, fetched_us) or
+        writes.isInvalidatedSince(input, key, fetched_us))
     {
         return .invalidated;
     }
     for (try tags.parseGroups(&temporary, headers, "cache-groups")) |name| {
         const group = try cache_groups.qualify(input, &temporary, name);
-        if (writes.isWrittenSince(input, group, fetched_us)) return .invalidated;
+        if (writes.isInvalidatedSince(input, group, fetched_us)) return .invalidated;
     }
 
     // The writes and purges of an earlier process are unknown, and so are those that a node misses
     // while it is cut off from its cluster.
-    const started_us = if (loop.slab.arena.previous == .none) 0 else loop.shared.started_us;
-    const known_since_us = @max(started_us, loop.slab.revalidation.began_us.load(.seq_cst));
+    const known_since_us = @max(
+        loop.shared.history_begins_us.load(.seq_cst),
+        loop.slab.revalidation.began_us.load(.seq_cst),
+    );
     if (fetched_us < known_since_us or miss.origin.shield_use != .lookup) return .doubtful;
     const is_outdated = loop.shared.checked_pages.isCopyOutdated(.{
         .site_id = input.owner(),

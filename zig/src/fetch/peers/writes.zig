@@ -19,6 +19,8 @@ const Input = @import("../state/input.zig").Input;
 const Metadata = @import("../../http/caching/metadata.zig").Metadata;
 const Object = @import("../../arena/object_layout.zig").Object;
 const Scratch = @import("../../http/scratch.zig").Scratch;
+const Shared = @import("../../shared/shared_state.zig").Shared;
+const Slab = @import("../../slab/slab.zig").Slab;
 const Write = write_history.Write;
 
 /// A cached response counts as older than a write request to its URL, such as a POST, unless it was
@@ -68,9 +70,17 @@ pub fn describe(self: *State, input: *const Input, header: *peer_protocol.Reques
     }
 }
 
-/// Whether a write request may have changed the URL or cache group `name` after a monotonic time.
-pub fn isWrittenSince(input: *const Input, name: []const u8, time_us: u64) bool {
-    return find(input, name).time_s >= toSeconds(time_us);
+/// Record the time of a purge of one cache key. Peers need only the position in the purge log.
+pub fn recordPurge(shared: *Shared, slab: *const Slab, key: []const u8, now_us: u64) void {
+    const columns = write_history.columnsOf(normalize(key), &slab.hash_key);
+    shared.purged_urls.record(columns, .{ .time_s = toSeconds(now_us) }, 0);
+}
+
+/// Whether a write request or a purge may have named the URL or cache group `name` after a
+/// monotonic time.
+pub fn isInvalidatedSince(input: *const Input, name: []const u8, time_us: u64) bool {
+    const purge = input.loop().shared.purged_urls.find(columnsOf(input, name));
+    return @max(find(input, name).time_s, purge.time_s) >= toSeconds(time_us);
 }
 
 /// Whether the URL was changed by a write request, such as a POST, within the last `margin_s`

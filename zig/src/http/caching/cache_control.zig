@@ -22,8 +22,8 @@ pub const grace_header = "neurocache-grace";
 const device_token = "neurocache";
 
 /// The request directive with which a node makes its shield revalidate a response. Unlike
-/// `no-cache`, it applies by default, because browsers and crawlers do not send it. It gives a
-/// client no more than If-Match does, which always reaches the origin.
+/// `no-cache`, it applies by default, because browsers and crawlers do not send it. Any client
+/// can, so the stored response is only ever replaced by a cacheable one with the same status.
 pub const refresh_directive = "neurocache-refresh";
 
 /// Whether a request has `refresh_directive`.

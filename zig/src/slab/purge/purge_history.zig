@@ -71,7 +71,17 @@ pub const PurgeHistory = struct {
         key: []const u8,
         since: u64,
     ) bool {
-        if (self.sequence.load(.seq_cst) <= since) return false;
+        if (self.sequence.load(.seq_cst) == since) return false;
+        return self.matchesPrefix(slab, key, since) or self.contains(slab, .key, key, since);
+    }
+
+    /// Whether a purge after `since` matches a primary key by prefix.
+    pub fn matchesPrefix(
+        self: *const PurgeHistory,
+        slab: *const Slab,
+        key: []const u8,
+        since: u64,
+    ) bool {
         for (0..@min(key.len, prefix_bytes_max) + 1) |length| {
             if (self.prefix_lengths[length].load(.seq_cst) > since and
                 self.contains(slab, .prefix, key[0..length], since))
@@ -79,7 +89,7 @@ pub const PurgeHistory = struct {
                 return true;
             }
         }
-        return self.contains(slab, .key, key, since);
+        return false;
     }
 
     /// Whether a purge after `since` matches an object's key or one of its tags.
