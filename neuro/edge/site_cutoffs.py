@@ -54,12 +54,16 @@ class Summary(NamedTuple):
     sends_speculation_rules: bool
     origins: list[list[str]]
     """The URLs of the site's own origins, and of those of each route."""
+    has_shield: bool = False
+    """A shield's responses have no tags, so purges by tag reach neither its copies nor ours."""
 
     @classmethod
     def of(cls, site: SiteSettings) -> Summary:
         config = site.rules or _NO_RULES
         origins = [[origin.url for origin in each.origins] for each in config.origin_sets]
-        return cls(digest_rules(site, config), config.sends_speculation_rules, origins)
+        return cls(
+            digest_rules(site, config), config.sends_speculation_rules, origins, bool(config.shield)
+        )
 
     def differs_from(self, old: Summary) -> bool:
         """Whether the copies that were fetched with the settings `old` are outdated.
@@ -71,6 +75,7 @@ class Summary(NamedTuple):
         return (
             self.rules_digest != old.rules_digest
             or self.sends_speculation_rules != old.sends_speculation_rules
+            or self.has_shield != old.has_shield
             or any(new != previous and set(new).isdisjoint(previous) for new, previous in pairs)
         )
 

@@ -53,6 +53,7 @@ def fill_cache(node: ServedNode) -> None:
     [
         (TTL_RULE, False),
         ("predictive_delivery = true", False),
+        ('shield = ["SECOND"]', False),
         ("other origin", False),
         ("additional origin", True),
         ("x_cache = true", True),
@@ -65,7 +66,7 @@ def test_reload_outdates_the_responses_that_it_affects(
         origins = {"other origin": [second.url], "additional origin": [first.url, second.url]}
         with served(tmp_path, configure(tmp_path, [first.url])) as node:
             fill_cache(node)
-            more = "" if change in origins else change
+            more = "" if change in origins else change.replace("SECOND", second.url)
             configure(tmp_path, origins.get(change, [first.url]), more)
             reload = start_ctl(node, "config", "reload")
             output = reload.communicate()
