@@ -26,6 +26,7 @@ from neuro.features.tls.pem import ServerCertificate, make_server_certificate
 from neuro.kvstore.mtls.certificates import CertificateError
 from neuro.util import file_status
 from neuro.util.atomic_files import replace_file
+from neuro.util.stored_format import set_aside
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -60,9 +61,10 @@ def ensure_local_ca(data_dir: Path) -> Path:
     """
     ca_file = get_local_ca_path(data_dir)
     if not file_status.exists(ca_file) or not ca_file.stat().st_size:
-        # Remove leftovers of a start that was interrupted or ran out of disk space.
+        # A start was interrupted or ran out of disk space, or the certificate has been lost.
         ca_file.unlink(missing_ok=True)
-        ca_file.with_suffix(".key").unlink(missing_ok=True)
+        if file_status.exists(key_file := ca_file.with_suffix(".key")):
+            set_aside(key_file, "the certificate of this CA key is missing or empty")
         host = socket.gethostname()[:_HOST_LENGTH_MAX]
         ca.init_ca(ca_file.parent, name=f"NeuroCache on {host}:")
     return ca_file

@@ -430,3 +430,11 @@ async def test_a_start_gives_the_engine_no_keys_after_the_first(tmp_path: Path) 
         async with node.rotate(table):
             await wait_for(partial(table.items, "tickets"))
         assert first and engine.keys is first
+
+
+def test_key_of_the_local_ca_is_kept_if_its_certificate_is_lost(tmp_path: Path) -> None:
+    authority = internal_ca.ensure_local_ca(tmp_path)
+    key = authority.with_suffix(".key").read_bytes()
+    authority.write_bytes(b"")
+    assert internal_ca.ensure_local_ca(tmp_path).stat().st_size
+    assert authority.with_name("ca.key.unreadable-1").read_bytes() == key
