@@ -8,6 +8,7 @@ truncation. No real disk cache is involved, so only the simulated failure modes 
 
 from __future__ import annotations
 
+import errno
 import os
 import random
 import signal
@@ -237,7 +238,13 @@ def _attach_in_child(
 
 
 def _check_image(path: str, oracle: Oracle, *, is_damaged: bool) -> None:
-    slab = Slab(ARENA_BYTES, path=path, object_bytes_max=4 * MIB, hash_key=(1, 2))
+    try:
+        slab = Slab(ARENA_BYTES, path=path, object_bytes_max=4 * MIB, hash_key=(1, 2))
+    except OSError as error:
+        if not is_damaged or error.errno not in (errno.EUCLEAN, errno.EPROTO):
+            raise
+        oracle.begin(KEY_COUNT + 2)
+        return
     attachment = wait_until_attached(slab)
     if attachment["previous"] != "crashed":
         if not is_damaged:

@@ -627,6 +627,8 @@ def test_save_reaches_the_files_and_unlisted_pages_from_before_a_restart(
     with run_nodes(tmp_path, blog) as [node]:
         wait_until_cached(node, len(PATHS))
         assert {view(node, path) for path in UNLISTED_TYPES} == {"old"}
+        node.process.terminate()
+        assert node.wait() == 0
     wait_for_next_second()
     blog.checked.clear()
     with run_nodes(tmp_path, blog) as [node]:

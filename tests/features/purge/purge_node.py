@@ -403,6 +403,15 @@ class Node:
             return [selector for entry in log.replay(0) for selector in entry.purge.selectors]
 
 
+async def announce(engine: FakeEngine, header: bytes) -> None:
+    """Pass an `X-Cache-Invalidate` header to the node, and wait until the response may be sent."""
+    replied = asyncio.Event()
+    request = SimpleNamespace(authority=b"site.test")
+    query = SimpleNamespace(request=request, payload=header, reply=replied.set)
+    engine.handlers["announced-paths"](query)
+    await replied.wait()
+
+
 async def end_requests(feature: PurgeFeature) -> None:
     for service in reversed(feature.request_services):
         await exit_service(service)

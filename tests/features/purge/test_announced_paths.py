@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-from types import SimpleNamespace
 from typing import TYPE_CHECKING
 
 import pytest
@@ -12,21 +11,12 @@ from hypothesis import strategies as st
 
 from neuro.features.purge.announced_paths import PATHS_MAX, parse_announced_paths
 from neuro.features.purge.outbox import INTERVAL_S
-from tests.features.purge.purge_node import FakeEngine, Node, Nodes, end_requests
+from tests.features.purge.purge_node import Node, Nodes, announce, end_requests
 from tests.support.site_toml import FRESH, TEXT
 
 if TYPE_CHECKING:
     from tests.support.edge import Edge
     from tests.support.scripted_origin import ScriptedOrigin
-
-
-async def announce(engine: FakeEngine, header: bytes) -> None:
-    """Pass an `X-Cache-Invalidate` header to the node, and wait until the response may be sent."""
-    replied = asyncio.Event()
-    request = SimpleNamespace(authority=b"site.test")
-    query = SimpleNamespace(request=request, payload=header, reply=replied.set)
-    engine.handlers["announced-paths"](query)
-    await replied.wait()
 
 
 @pytest.mark.parametrize("has_quorum", [False, True])

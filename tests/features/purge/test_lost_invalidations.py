@@ -14,8 +14,15 @@ from neuro.features.purge.lost_invalidations import BURST, INTERVAL_S, PAUSE_S, 
 from neuro.features.purge.outbox import DIRECTORY_NAME
 from neuro.features.purge.write_markers import KEPT_S, TRUSTED_S
 from tests.cluster.coordination.purge_cluster import now_s, settle
-from tests.features.purge.purge_node import FakeEngine, Node, Nodes, end_requests, tag, url
-from tests.features.purge.test_announced_paths import announce
+from tests.features.purge.purge_node import (
+    FakeEngine,
+    Node,
+    Nodes,
+    announce,
+    end_requests,
+    tag,
+    url,
+)
 
 pytestmark = pytest.mark.virtual_time
 

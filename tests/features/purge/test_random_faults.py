@@ -16,6 +16,8 @@ import signal
 import time
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
+from itertools import cycle
 from typing import TYPE_CHECKING
 
 import pytest
@@ -290,12 +292,15 @@ def test_no_acknowledged_change_is_lost(tmp_path: Path, layout: str) -> None:
 @pytest.mark.parametrize("layout", ["single", "cluster"])
 def test_ordinary_restart_keeps_all_hits(tmp_path: Path, layout: str) -> None:
     with deploy(tmp_path, layout, 1) as nodes:
-        for fault in (nodes.restart, nodes.stop):
+        # One of three members watches the blog.
+        for fault, number in zip(
+            (nodes.restart, nodes.stop, nodes.restart), cycle(nodes.cluster.ids)
+        ):
             nodes.fill(URLS)
             probe_count = nodes.site.count(b"/")
-            fault(1, lambda: nodes.write(nodes.cluster.nodes[1], ["/cart"]))
-            if 1 not in nodes.cluster.nodes:
-                nodes.start(1)
+            fault(number, partial(nodes.write, nodes.cluster.nodes[number], ["/cart"]))
+            if number not in nodes.cluster.nodes:
+                nodes.start(number)
             nodes.cluster.wait_until_ready()
             wait_until(lambda: nodes.site.count(b"/") > probe_count + 1, "a sweep")  # noqa: B023
             for node in nodes.list_running():

@@ -212,6 +212,7 @@ class SitePlan:
         self._on_started = on_started
         self._unwatched_until_s = now_s
         self._gap_ended_s = -inf
+        self._may_lack_removals = False
         self._obstacle_due_s = inf
         self._removal_due_s = inf
         self._unconfirmed_sweep: Sweep | None = None
@@ -244,6 +245,12 @@ class SitePlan:
         self._gap_ended_s = now_s
         self.pages.is_unpublished = True
         self.sweeps.record_gap(now_s)
+
+    def record_other_sitemap(self) -> None:
+        """Record that the first sitemap is not known to list the same pages as the previous
+        watcher's. After a gap, cached pages may then have been withdrawn unnoticed.
+        """
+        self._may_lack_removals = self._gap_ended_s > -inf
 
     def adopt(self, cutoffs: Cutoffs, now_s: float) -> None:
         """Take over the times before which the site's cached copies count as outdated (its
@@ -824,8 +831,11 @@ class SitePlan:
         if sweep.cause == Cause.RECURRING:
             self._unconfirmed_sweep = sweep
             return
-        if self._is_change_open:  # A restart alone is no reason to make visitors wait.
+        # A restart alone is no reason to make visitors wait.
+        if self._is_change_open or self._may_lack_removals:
             self._advance_cutoffs(now_s)
+        if sweep.is_repeat:
+            self._may_lack_removals = False
         if sweep.cause != Cause.SITEMAP and not sweep.is_repeat:
             self.needs_complete_sitemap = True
         if self._obstacle_due_s < inf:

@@ -19,6 +19,7 @@ from functools import partial
 from math import inf
 from time import monotonic
 from typing import TYPE_CHECKING, Final, NamedTuple
+from zlib import crc32
 
 import msgpack
 
@@ -45,6 +46,8 @@ class _File(NamedTuple):
     """The Unix time of the write."""
     sites: dict[str, History]
     is_complete: bool
+    publications: dict[str, int] = {}
+    """The checksum of each site's last publication, which has the pages of its sitemap."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -101,6 +104,7 @@ class Histories(Service):
         self._is_unsaved = asyncio.Event()
         self._saving = asyncio.Lock()
         self.by_site: dict[str, SiteHistory] = {}
+        self._publications: dict[str, int] = {}
         is_complete = self._path is None or self._load(self._path)
         self._lost_until_s = monotonic() if has_restored_cache and not is_complete else None
 
@@ -124,6 +128,14 @@ class Histories(Service):
             title, SiteHistory(own.cutoffs.merge(other.cutoffs), other.base or own.base, changes)
         )
 
+    def record_publication(self, title: str, publication: bytes) -> None:
+        """Remember which pages a site's sitemap lists, for its next watcher."""
+        self._publications[title] = crc32(publication)
+
+    def has_publication(self, title: str, publication: bytes) -> bool:
+        """Whether a site's sitemap has listed the same pages before a restart or a failover."""
+        return self._publications.get(title) == crc32(publication)
+
     def retain_sites(self, titles: Container[str], checked_titles: Iterable[str]) -> None:
         """Drop the records of past edits of all sites except those named in `titles`.
 
@@ -134,6 +146,8 @@ class Histories(Service):
             self._lost_until_s = None
             for title in checked_titles:
                 self.merge(title, SiteHistory(Cutoffs(pages_s=lost_s, files_s=lost_s)))
+        for title in [title for title in self._publications if title not in titles]:
+            del self._publications[title]
         for title in [title for title in self.by_site if title not in titles]:
             del self.by_site[title]
             self._is_unsaved.set()
@@ -162,6 +176,8 @@ class Histories(Service):
         saved_s = monotonic() - max(0.0, self._clock.wall_ms() / 1_000 - file.saved_at)
         for title, history in file.sites.items():
             self.by_site[title] = SiteHistory.from_message(history, saved_s)
+        if file.is_complete:
+            self._publications.update(file.publications)
         return file.is_complete
 
     async def _save_changes(self) -> None:
@@ -179,7 +195,8 @@ class Histories(Service):
             return
         now_s = monotonic()
         sites = {title: each.to_message(now_s) for title, each in self.by_site.items()}
-        file = _File(SITE_CHANGES.tag, self._clock.wall_ms() / 1_000, sites, is_complete)
+        saved_at = self._clock.wall_ms() / 1_000
+        file = _File(SITE_CHANGES.tag, saved_at, sites, is_complete, self._publications)
         async with self._saving:
             if not await finish_in_thread(partial(_replace, self._path, msgpack.packb(file))):
                 self._is_unsaved.set()

@@ -22,6 +22,7 @@ if TYPE_CHECKING:
     from neuro.abi.records import Publication
     from neuro.edge.service import EdgeService
     from neuro.engine.checked_pages import CheckedPages
+    from neuro.features.freshness.watching.histories import Histories
 
 PART_BYTES: Final = 256 << 10
 """The most that one reply carries, so that it does not delay other messages between the nodes."""
@@ -62,8 +63,13 @@ class Publications(Service):
     """
 
     def __init__(
-        self, edge: EdgeService, checked: CheckedPages, find_own: Callable[[str], bytes]
+        self,
+        edge: EdgeService,
+        checked: CheckedPages,
+        histories: Histories,
+        find_own: Callable[[str], bytes],
     ) -> None:
+        self._histories = histories
         self._edge = edge
         self._checked = checked
         self._find_own = find_own
@@ -97,6 +103,7 @@ class Publications(Service):
         applied = _Applied(self._edge.sites.find_id(title), crc32(data))
         if data and applied.site_id and applied != self._applied.get(title):
             self._applied[title] = applied
+            self._histories.record_publication(title, data)
             self._checked.set_publication(applied.site_id, cast("Encoded[Publication]", data))
 
     async def _read_from(self, watcher: int, title: str) -> None:

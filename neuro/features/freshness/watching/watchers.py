@@ -123,7 +123,7 @@ class Watchers(Service):
         has_restored_cache = edge.store.restore_status().previous != "none"
         self.histories = Histories(edge.data_dir, edge.clock, has_restored_cache=has_restored_cache)
         self.lists = Lists(checked, edge.get_sites, self.histories)
-        self._publications = Publications(edge, checked, self._find_publication)
+        self._publications = Publications(edge, checked, self.histories, self._find_publication)
         self._checker = Checker(edge, fetcher, node)
         allowance = PageAllowance(count_cached=self._count_cached)
         self._parts = WatcherParts(

@@ -84,11 +84,14 @@ async def restart_keeps_the_hits_of_files_and_listed_pages(run: Run) -> None:
     run.save()
     await sleep(40)
     await run.view(STYLESHEET)
+    await run.view(TAG_PAGE)
     for is_crash in (False, True):
         await sleep(10)
         await run.restart(down_s=200, is_crash=is_crash)
         await sleep(3)
-        assert await run.view_all([STYLESHEET, *run.pages]) == {HIT}
+        assert await run.view_all(run.pages) == {HIT}
+        # A crash may have lost a save.
+        assert await run.view_all([STYLESHEET, TAG_PAGE]) == {FETCHED if is_crash else HIT}
         await sleep(60)
         assert await run.view(STYLESHEET) == HIT
 
