@@ -122,7 +122,8 @@ class LostInvalidations(Service):
         edge.queries.register(topics.INVALIDATION_INCOMPLETE, self._handle_report)
 
     async def _lifespan(self) -> AsyncIterator[None]:
-        async with run_tasks(partial(self.outbox.send, self._commit, is_due=self._is_due)):
+        send = partial(self.outbox.send, self._commit, idle_s=PAUSE_S, is_due=self._is_due)
+        async with run_tasks(send):
             yield
         self._has_exited = True
 

@@ -131,17 +131,22 @@ class Outbox(Service):
         commit: Commit,
         *,
         pause_s: float = INTERVAL_S,
+        idle_s: float = INTERVAL_S,
         is_due: Callable[[Selector], bool] = lambda _: True,
     ) -> None:
-        """Commit batches until canceled. Successful ones start at least `pause_s` apart."""
+        """Commit batches until canceled. Successful ones start at least `pause_s` apart.
+
+        While the outbox is empty, it looks for the files of another process every `idle_s`.
+        """
         now_s = asyncio.get_running_loop().time
         backoff = Backoff(INTERVAL_S, RETRY_S_MAX)
         while True:
             self._has_additions.clear()
             await self._adopt_files()
             if not (batches := self._make_batches(is_due)):
+                tick_s = idle_s if self.is_empty else INTERVAL_S
                 with contextlib.suppress(TimeoutError):
-                    async with asyncio.timeout(find_tick_delay_s(INTERVAL_S)):
+                    async with asyncio.timeout(find_tick_delay_s(tick_s)):
                         await self._has_additions.wait()
                 continue
             started_s = now_s()

@@ -26,7 +26,7 @@ from tests.features.purge.purge_node import (
 
 pytestmark = pytest.mark.virtual_time
 
-SOON_S = PAUSE_S + 2
+SOON_S = 2 * PAUSE_S + 1
 
 
 @pytest.fixture
