@@ -4,8 +4,8 @@ That is the case if write requests exceed their budget, an outbox overflows or c
 response invalidates a cache group, or a node ends with a write marker. The cutoff then makes every
 node revalidate the site's responses (neuro.edge.site_cutoffs).
 
-In a cluster, a soft purge carries the cutoff, so it reaches the nodes that are down, and
-peers apply it before they share a copy.
+In a cluster, a soft purge carries the cutoff, so it reaches the nodes that are down, and peers
+apply it before they share a copy.
 
 Any client can exceed a budget, so these cutoffs are rate limited. One follows when the losses
 pause, as at the end of a bulk edit, or else after `WAIT_S_MAX`.

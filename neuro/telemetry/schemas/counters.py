@@ -327,6 +327,7 @@ class RecoveryStats(TypedDict):
     superseded: int
     duration_us: int
     previous: str
+    discarded: str
     is_scanning: bool
 
 

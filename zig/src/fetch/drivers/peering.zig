@@ -108,7 +108,8 @@ fn sendToNext(miss: *Miss, scratch: *Scratch) Error!void {
         if (state.origin_failure) |cause| return failure.respond(miss, scratch, cause);
         return origin_request.send(miss, scratch);
     };
-    state.name = try input.keep(try scratch.print("peer-{d}", .{state.source.?.node}));
+    const name = try scratch.print(peers_request.name_prefix ++ "{d}", .{state.source.?.node});
+    state.name = try input.keep(name);
     state.is_body_streamed = miss.request_body.inlineBody() == null;
 
     const method = if (state.source.?.operation == .relay) input.request.method else "GET";

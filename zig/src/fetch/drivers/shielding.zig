@@ -11,6 +11,7 @@ const classification = @import("../../http/classification.zig");
 const failure = @import("../failure.zig");
 const freshness = @import("../../http/caching/freshness.zig");
 const head_writer = @import("../../proxy/head_writer.zig");
+const peers_request = @import("../peers/request.zig");
 const reducing = @import("reducing.zig");
 const tags = @import("../../http/caching/tags.zig");
 const writes = @import("../peers/writes.zig");
@@ -103,7 +104,7 @@ fn isFromCache(response: Headers) bool {
     while (members.next()) |member| {
         if (!std.mem.startsWith(u8, member, head_writer.cache_name)) continue;
         is_forwarded = std.mem.find(u8, member, "; fwd-status=") != null and
-            std.mem.find(u8, member, "; detail=peer-") == null;
+            std.mem.find(u8, member, "; detail=" ++ peers_request.name_prefix) == null;
         if (!is_forwarded) return true;
     }
     return !is_forwarded;

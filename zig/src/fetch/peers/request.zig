@@ -53,6 +53,9 @@ const replaced_headers = http_headers.staticNames(&.{
     peer_protocol.lowercase_name,
 });
 
+/// Precedes a node's ID in `State.name`.
+pub const name_prefix = "peer-";
+
 pub const State = struct {
     sources: peers_sources.Sources = .{},
     listing: peers_sources.Listing = .{},
