@@ -65,6 +65,9 @@ def cached_responses(difference: Difference, exchange: Exchange) -> bool:
             return True
         case ("method", _, "HEAD", "GET"):
             return True
+        case ("request header", "cache-control", direct, str(proxied)):
+            members = [*filter(None, [direct]), "neurocache-refresh"]
+            return "shield" in exchange.site.table and proxied == ", ".join(map(str, members))
         case ("request header", name, *_):
             return name in _CACHE_CONDITIONS
         case ("interim responses", _, list(direct), proxied):
