@@ -18,7 +18,6 @@ also works on a full disk.
 from __future__ import annotations
 
 import asyncio
-import contextlib
 from functools import partial
 from typing import TYPE_CHECKING, Final, NamedTuple
 
@@ -29,7 +28,7 @@ from neuro.cluster.coordination.call_codec import make_reader
 from neuro.config.data_files import SITE_SETTINGS
 from neuro.config.sites.schema import SiteConfig
 from neuro.edge.sites.cache_rules_hash import digest_rules
-from neuro.util.atomic_files import sync_directory
+from neuro.util.stored_format import delete_file
 from neuro.util.tasks import finish_in_thread
 
 if TYPE_CHECKING:
@@ -101,7 +100,7 @@ class SiteCutoffs:
         self._records = dict(self._saved or {})
         self._summarized: dict[str, tuple[SiteSettings, Summary]] = {}
         self._table: SiteTable | None = None
-        self._deferred: list[SelectSites] = []
+        self._deferred: list[SelectSites] = []  # Cutoffs from before the first site table.
         self._saving = asyncio.Lock()
         self._used_ids: set[int] = set()  # Those of the sites that may have cached responses.
 
@@ -154,10 +153,17 @@ class SiteCutoffs:
 
     async def save(self) -> None:
         """Bring the file up to date, or else delete it."""
+        if (path := self._path) is None:
+            return
         async with self._saving:
-            records = None if self._deferred else dict(self._records)
-            if self._path is not None and records != self._saved:
-                self._saved = await finish_in_thread(partial(_replace, self._path, records))
+            records = dict(self._records)
+            if self._deferred:  # The records lack these cutoffs.
+                self._saved = None
+                await finish_in_thread(partial(delete_file, path))
+            elif records != self._saved:
+                content = msgpack.packb((SITE_SETTINGS.tag, records))
+                save = partial(SITE_SETTINGS.save_or_delete, path, content)
+                self._saved = records if await finish_in_thread(save) else None
 
     def _follow(self, old: _Record | None, site_id: int, summary: Summary) -> _Record:
         """Return the record of a site after a start or a reload."""
@@ -179,18 +185,6 @@ class SiteCutoffs:
     def _publish(self, site_id: int, cutoff_at: float) -> None:
         age_ms = max(0, self._clock.wall_ms() - round(1_000 * cutoff_at))
         calls.set_site_cutoff(self._engine, site_id, age_ms)
-
-
-def _replace(path: Path, records: dict[str, _Record] | None) -> dict[str, _Record] | None:
-    """Write the records and return them. Without them, or after an error, delete the file."""
-    if records is not None and SITE_SETTINGS.save(
-        path, msgpack.packb((SITE_SETTINGS.tag, records))
-    ):
-        return records
-    with contextlib.suppress(OSError):
-        path.unlink()
-        sync_directory(path.parent)
-    return None
 
 
 def _decode(content: bytes) -> dict[str, _Record]:

@@ -10,6 +10,7 @@ a crash leaves one complete version. An unreadable file is renamed, so that no s
 
 from __future__ import annotations
 
+import contextlib
 import errno
 import logging
 import os
@@ -19,7 +20,7 @@ from typing import TYPE_CHECKING, Final
 
 from neuro.errors import NeuroCacheError
 from neuro.util import file_status
-from neuro.util.atomic_files import replace_file
+from neuro.util.atomic_files import replace_file, sync_directory
 from neuro.util.invariants import check
 
 if TYPE_CHECKING:
@@ -154,6 +155,23 @@ class StoredFormat:
             _log.warning("state file not saved", extra={"file": str(path), "reason": str(error)})
             return False
         return True
+
+    def save_or_delete(self, path: Path, content: bytes) -> bool:
+        """Like `save`, but delete the old file after a failure, which works on a full disk too.
+
+        This is for a file whose absence is safe, but whose outdated content is not.
+        """
+        if self.save(path, content):
+            return True
+        delete_file(path)
+        return False
+
+
+def delete_file(path: Path) -> None:
+    """Durably delete a file, if it exists and the file system permits that."""
+    with contextlib.suppress(OSError):
+        path.unlink()
+        sync_directory(path.parent)
 
 
 def is_leftover(path: Path) -> bool:

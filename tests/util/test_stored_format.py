@@ -90,3 +90,10 @@ def test_repeated_damage_keeps_the_first_copies_and_the_latest(tmp_path: Path) -
 def test_a_failed_save_is_logged(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     assert not NOTES.save(tmp_path / "missing/notes/a", encode("new"))
     assert caplog.messages == ["state file not saved"]
+
+
+def test_a_file_that_must_not_be_outdated_is_deleted_if_it_cannot_be_saved(tmp_path: Path) -> None:
+    assert NOTES.save_or_delete(path := tmp_path / "a", encode("old"))
+    with patch("neuro.util.stored_format.replace_file", side_effect=OSError(errno.ENOSPC, "full")):
+        assert not NOTES.save_or_delete(path, encode("new"))
+    assert not path.exists()

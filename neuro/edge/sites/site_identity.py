@@ -10,7 +10,6 @@ compared with the previous one, which is saved for the next start. Peers compare
 
 from __future__ import annotations
 
-import contextlib
 import dataclasses
 import json
 import secrets
@@ -201,12 +200,9 @@ class SiteIdFile:
             return
         self._saved = None
         rows = [(number, *site) for site, number in ids.items()]
-        if data_files.SITE_IDS.save(self._path, json.dumps(rows).encode()):
-            self._saved = ids
-            return
         # The next start must not compare its sites with an older configuration.
-        with contextlib.suppress(OSError):
-            self._path.unlink()
+        if data_files.SITE_IDS.save_or_delete(self._path, json.dumps(rows).encode()):
+            self._saved = ids
 
 
 def _decode_ids(content: bytes) -> SiteIds:

@@ -48,7 +48,7 @@ if TYPE_CHECKING:
     from neuro.features.purge.purger import Purger
 
 PENDING_MAX: Final = 1_000
-"""URLs of unsafe requests that are kept without a quorum. Nodes soon revalidate anyway."""
+"""URLs of unsafe requests that are kept without a quorum. More cause a cutoff."""
 EXIT_WAIT_S: Final = scale_deadline(1.0)
 """How long the exit waits for the last commits. At a restart, new connections wait meanwhile."""
 HANDOVER_WAIT_S: Final = 5.0

@@ -114,7 +114,7 @@ class LostInvalidations(Service):
         self._purger = purger
         self._control = control
         self._sites: dict[Selector, _Losses] = {}
-        self._reserved: set[Selector] = set()
+        self._for_next_start: set[Selector] = set()
         self._applied: BoundedTable[int, None] = BoundedTable(APPLIED_KEPT)  # By hash.
         self._has_exited = False
         self._now_s = asyncio.get_running_loop().time
@@ -150,18 +150,18 @@ class LostInvalidations(Service):
         for site in sites:
             _log_loss(site, "a node has ended after a write request")
 
-    async def reserve(self, sites: Iterable[Selector]) -> None:
-        """Durably queue cutoffs that only the next process commits, unless `cancel` follows."""
+    async def save_for_next_start(self, sites: Iterable[Selector]) -> None:
+        """Durably queue cutoffs that only the next process commits, unless they are withdrawn."""
         for site in sites:
             if not self.outbox.is_pending(site, CRASH_ACTOR):
-                self._reserved.add(site)
+                self._for_next_start.add(site)
                 self.outbox.add(site, CRASH_ACTOR)
         await self.outbox.save()
 
-    def cancel(self) -> None:
-        """Drop the cutoffs of `reserve`."""
-        while self._reserved:
-            self.outbox.remove(self._reserved.pop(), CRASH_ACTOR)
+    def withdraw_saved(self) -> None:
+        """Drop the cutoffs of `save_for_next_start`."""
+        while self._for_next_start:
+            self.outbox.remove(self._for_next_start.pop(), CRASH_ACTOR)
 
     async def flush(self) -> None:
         """Advance the cutoffs that the rate limit delays, because this process is ending."""
@@ -203,7 +203,7 @@ class LostInvalidations(Service):
         return self._is_alone and not self._has_exited and (has_cutoff or not is_restored)
 
     def _is_due(self, site: Selector) -> bool:
-        if site in self._reserved:
+        if site in self._for_next_start:
             return False
         now_s = self._now_s()
         # A site is unknown if the previous process has reported it.

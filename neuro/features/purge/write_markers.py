@@ -118,9 +118,9 @@ class WriteMarkers(Service):
             count = len(self._held)
             self._drop_quiet_sites()
             if await self._try_publish():
-                self._losses.cancel()
+                self._losses.withdraw_saved()
             else:
-                await self._losses.reserve(self._kept_until_s)
+                await self._losses.save_for_next_start(self._kept_until_s)
             for query in self._held[:count]:
                 self._release(query)
             del self._held[:count]

@@ -23,6 +23,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from tests.support.cluster import Cluster
+from tests.support.etcd_server import enter_etcd
 from tests.support.node_process import SLOW_POLL_S, ServedNode, request, wait_until
 from tests.support.recording_origin import RecordedRequest, RecordingOrigin
 from tests.support.seeds import choose_seed
@@ -31,7 +32,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
     from pathlib import Path
 
-pytestmark = [pytest.mark.slow, pytest.mark.real_deadlines]
+pytestmark = pytest.mark.slow
 
 SHOP, BLOG = "shop.test", "blog.test"
 """The shop has no recipe. The blog has background checks, which find the edits of its images."""
@@ -257,7 +258,7 @@ class Deployment:
             self.start(number)
         self.cluster.wait_until_ready()
         # On one node, these have no delay. test_lost_invalidations.py tests the other delays.
-        is_immediate = change in (self.write, self.purge) and self.layout != "cluster"
+        is_immediate = change in (self.write, self.purge) and len(self.cluster.ids) == 1
         for node in self.list_running() if is_immediate else ():
             assert self.get(node, host, paths[1])[0] >= self.acknowledged[paths[1]], self.log
         self.check([(host, paths[1])])
@@ -265,15 +266,21 @@ class Deployment:
 
 @contextlib.contextmanager
 def deploy(directory: Path, layout: str, seed: int) -> Iterator[Deployment]:
-    with Site() as site, Cluster(directory, count=3 if layout == "cluster" else 1) as cluster:
-        assert isinstance(site, Site)
+    with contextlib.ExitStack() as stack:
+        site = stack.enter_context(contextlib.closing(Site()))
+        etcd = enter_etcd(stack, directory, "etcd" if layout == "etcd" else "raft")
+        count = 3 if layout in ("cluster", "etcd") else 1
+        cluster = stack.enter_context(Cluster(directory, count=count, etcd=etcd))
         deployment = Deployment(cluster, site, layout, seed)
         deployment.set_up()
         yield deployment
 
 
 @pytest.mark.usefixtures("crashes_expected")
-@pytest.mark.parametrize("layout", ["single", "cluster", "shield"])
+@pytest.mark.real_deadlines
+@pytest.mark.parametrize(
+    "layout", ["single", "cluster", "shield", pytest.param("etcd", marks=pytest.mark.needs("etcd"))]
+)
 def test_no_acknowledged_change_is_lost(tmp_path: Path, layout: str) -> None:
     with deploy(tmp_path, layout, choose_seed(1)) as nodes:
         faults = [nodes.restart, nodes.stop, nodes.kill, nodes.crash_worker]

@@ -246,7 +246,7 @@ class SitePlan:
         self.pages.is_unpublished = True
         self.sweeps.record_gap(now_s)
 
-    def record_other_sitemap(self) -> None:
+    def record_sitemap_mismatch(self) -> None:
         """Record that the first sitemap is not known to list the same pages as the previous
         watcher's. After a gap, cached pages may then have been withdrawn unnoticed.
         """

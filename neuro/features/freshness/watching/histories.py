@@ -13,7 +13,6 @@ edits may be missing from it, so the cutoffs of the sites with checks advance to
 from __future__ import annotations
 
 import asyncio
-import contextlib
 from dataclasses import dataclass
 from functools import partial
 from math import inf
@@ -197,20 +196,11 @@ class Histories(Service):
         sites = {title: each.to_message(now_s) for title, each in self.by_site.items()}
         saved_at = self._clock.wall_ms() / 1_000
         file = _File(SITE_CHANGES.tag, saved_at, sites, is_complete, self._publications)
+        # The old file may claim to be complete.
+        save = partial(SITE_CHANGES.save_or_delete, self._path, msgpack.packb(file))
         async with self._saving:
-            if not await finish_in_thread(partial(_replace, self._path, msgpack.packb(file))):
+            if not await finish_in_thread(save):
                 self._is_unsaved.set()
-
-
-def _replace(path: Path, content: bytes) -> bool:
-    """Write the file, and return whether that has worked. If not, delete the old one, which may
-    claim to be complete.
-    """
-    if SITE_CHANGES.save(path, content):
-        return True
-    with contextlib.suppress(OSError):
-        path.unlink()
-    return False
 
 
 def _decode(content: bytes) -> _File:

@@ -668,7 +668,7 @@ class SiteWatcher:
             return
         histories, title = self._parts.histories, self.site.rules.title
         if self.sitemap is None and not histories.has_publication(title, sitemap.publication):
-            plan.record_other_sitemap()
+            plan.record_sitemap_mismatch()
         self.sitemap = sitemap
         plan.pages.front_key = sitemap.front_page or self._planned_base + b"/"
         await run_in_slices(plan.record_sitemap(sitemap, monotonic()))
