@@ -34,6 +34,7 @@ from neuro.kvstore.log.wal_format import (
     find_data_end,
     frame_batch,
     is_torn,
+    is_truncated,
     nonce_of,
     read_batch,
 )
@@ -445,6 +446,12 @@ def _walk_segment(
         found.last_offset = offset
         segment.used_bytes = batch.end
         yield segment, batch
+    if is_truncated(content, segment.used_bytes):
+        raise WalCorrupt(
+            f"`{segment.name}` is truncated at byte {len(content)}, so writes may be missing",
+            file=segment.name,
+            offset=segment.used_bytes,
+        )
     rest_bytes = max(0, find_data_end(content) - segment.used_bytes)
     if segment.used_bytes and not rest_bytes:
         return

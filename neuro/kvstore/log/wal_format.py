@@ -15,7 +15,8 @@ SEGMENT record. Integers are little-endian, and a body ends with a nonzero byte:
 
 A crash may tear the last batch, leaving its end or entire sectors as zeros. It was never
 acknowledged and is discarded. Any other mismatch, or any error before a valid batch, is corruption,
-which is reported and not repaired.
+which is reported and not repaired. So is a file that ends within its data: a segment has its full
+size before the first write, so no crash can cause that, and any number of batches may be missing.
 """
 
 from __future__ import annotations
@@ -185,6 +186,17 @@ def find_data_end(segment: bytes) -> int:
         end -= len(_ZERO_BLOCK)
     start = max(0, end - len(_ZERO_BLOCK))
     return start + len(segment[start:end].rstrip(b"\0"))
+
+
+def is_truncated(segment: bytes, offset: int) -> bool:
+    """Whether the file ends at or within the batch at `offset`, which follows the last valid one.
+
+    A writer leaves at least one zero after each batch.
+    """
+    rest = segment[offset : offset + HEADER_BYTES]
+    if len(rest) < HEADER_BYTES:
+        return not rest or any(rest)
+    return offset + HEADER_BYTES + _body_bytes(segment, offset, nonce_of(segment)) > len(segment)
 
 
 def is_torn(segment: bytes, offset: int) -> bool:

@@ -148,18 +148,24 @@ def test_a_tail_torn_at_any_byte_is_cut_and_the_log_goes_on() -> None:
         assert reopen(torn).entries == [entry(2), entry(3, 5)], cut
 
 
-def test_a_tail_file_shortened_at_any_byte_is_cut() -> None:
+def test_a_file_truncated_at_any_byte_is_rejected_unless_only_zeros_are_missing() -> None:
     disk = FaultDisk()
     wal = new_wal(disk)
-    wal.commit([entry(2)])
+    entries = [entry(2), entry(3, 2, bytes(100)), entry(4, 2, b"z" * 100)]
+    for each in entries:
+        wal.commit([each])
     name = segment_name(1)
-    start = len(disk.content(name).rstrip(b"\0"))
-    wal.commit([entry(3, 2, b"z" * 100)])
-    after = bytes(disk.content(name).rstrip(b"\0"))
-    for cut in range(start, len(after)):
-        torn = FaultDisk()
-        torn.create(name).write(0, after[:cut])
-        assert reopen(torn).entries == [entry(2)], cut
+    content = bytes(disk.content(name))
+    end = find_data_end(content) + -find_data_end(content) % 32
+    for cut in range(end + 100):
+        truncated = FaultDisk()
+        truncated.create(name).write(0, content[:cut])
+        if cut > end:
+            assert reopen(truncated).entries == entries, cut
+            continue
+        with pytest.raises(WalCorrupt, match="is truncated"):
+            reopen(truncated)
+        assert truncated.content(name) == content[:cut]
 
 
 def test_any_flipped_bit_of_the_log_is_rejected_with_file_and_offset() -> None:
