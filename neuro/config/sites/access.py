@@ -37,7 +37,7 @@ _PASSWORD_HASH = re.compile(
     \$+[\w-]+[$,].*\$                               # crypt: $apr1$, $2y$, $6$, $argon2id$
     | \$[PHS]\$                                     # phpass and Drupal
     | \{[\w.-]+\}.                                  # RFC 2307: {SHA}, {SSHA}, {PLAIN}
-    | [./0-9A-Za-z]{12}[.26AEIMQUYcgkosw](:|$)      # DES crypt, whose last 2 bits are 0
+    | [./0-9A-Za-z]{12}[.26AEIMQUYcgkosw]:          # DES crypt, followed by a comment
     | _[./0-9A-Za-z]{19}(:|$)                       # extended DES crypt
     | (argon2|bcrypt|pbkdf2|scrypt)[\w:]*\$.*\$     # Django and Werkzeug
     | JDJ[hi5]J[\w+/]{75}                           # bcrypt in Base64, for Caddy
@@ -45,7 +45,10 @@ _PASSWORD_HASH = re.compile(
     """,
     re.VERBOSE,
 )
-"""Matches the start of what other servers have after `NAME:` in their password files."""
+"""Matches the start of what other servers have after `NAME:` in their password files.
+
+A DES hash by itself is left out, because 25% of random passwords of 13 characters look like one.
+"""
 _HOUR_MS = 3_600_000
 _APPLIES_TO = choice("all", "misses")
 

@@ -185,7 +185,6 @@ def test_a_rule_that_cannot_work_names_its_fix(tmp_path: Path, tables: Any, fix:
         "{SHA}W6ph5Mm5Pz8GgiULbPgzG37mj9g=",
         "{SSHA}W6ph5Mm5Pz8GgiULbPgzG37mj9hzYWx0",
         "{PLAIN}open-sesame",
-        "rqXexS6ZhobKA",
         "rqXexS6ZhobKA:comment",
         "_J9..rasmBYk8r9AiWNc",
         "pbkdf2_sha256$600000$salt$aGFzaA==",
@@ -204,7 +203,9 @@ def test_password_hash_is_rejected_without_being_shown(tmp_path: Path, hashed: s
     assert "password hash" in fault and hashed not in fault
 
 
-@pytest.mark.parametrize("text", ["pa$$word", "$ecret$auce", "correct-horse", "a:b:c", "0f" * 16])
+@pytest.mark.parametrize(
+    "text", ["pa$$word", "$ecret$auce", "correct-horse", "a:b:c", "0f" * 16, "k7Qm2xLp9RtZw"]
+)
 def test_password_with_unusual_characters_is_accepted(tmp_path: Path, text: str) -> None:
     (tmp_path / "users").write_text(f"team:{text}\n")
     assert read_password_file(tmp_path / "users").reveal() == f"team:{text}"
