@@ -37,7 +37,7 @@ stop_node() {
 }
 
 say "install"
-"${inside[@]}" dpkg --install /srv/try/neurocache.deb
+expect "the cache gets" "${inside[@]}" sh -c 'dpkg --install /srv/try/neurocache.deb 2>&1'
 expect neurocache "${inside[@]}" getent passwd neurocache
 expect "_NEUROCACHE_COMPLETE" "${inside[@]}" cat /usr/share/bash-completion/completions/neurocache
 systemd-analyze verify --man=no --recursive-errors=no --root="$root" neurocache.service
@@ -52,12 +52,12 @@ expect blue "${as_node[@]}" neurocache ctl get colour
 expect "ready at" "${inside[@]}" neurocache doctor --config /etc/neurocache/config.toml
 
 say "upgrade with an edited configuration"
-sed -i 's/256MiB/128MiB/' "$root/etc/neurocache/config.toml"
+sed -i 's/^cache_size = .*/cache_size = "96MiB"/' "$root/etc/neurocache/config.toml"
 "${inside[@]}" dpkg --install /srv/try/neurocache.deb
 stop_node
 start_node
 expect blue "${as_node[@]}" neurocache ctl get colour
-expect 128MiB "${inside[@]}" neurocache config show --config /etc/neurocache/config.toml
+expect 96MiB "${inside[@]}" neurocache config show --config /etc/neurocache/config.toml
 stop_node
 
 say "remove, then purge"

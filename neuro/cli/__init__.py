@@ -7,6 +7,7 @@ In the order in which a command passes through them:
    has an `app`; see `typer_extensions`. `option_value_parsers` converts the arguments.
 2. The command runs. `serve` runs a node, `setup` has `up` and `join`, `local` inspects this host,
    `test` runs local clusters, `licenses` prints the notices, and `ctl` administers a running node.
+   The commands that write a configuration file share `cache_choice`.
 3. For `ctl`, `admin_token_lookup` finds the token, and `admin_client` calls one of the
    `admin_endpoints`. `node_status` has the type of the status.
 4. `output_formats` prints the result, or `error_output` the error. `exit_codes` lists the codes.

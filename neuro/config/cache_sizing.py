@@ -48,7 +48,9 @@ OBJECT_BYTES_MAX: Final = 64 << 30
 """The largest body of one object: NC_BODY_BYTES_MAX in zig/include/neurocache.h."""
 DEFAULT_BYTES_MIN: Final = 64 * _MIB
 DEFAULT_BYTES_MAX: Final = 2048 * _MIB
-"""Upper bound for the default cache size. A larger cache must be configured explicitly."""
+"""Upper bound for the size of a cache that is not configured."""
+INSTALLED_BYTES_MAX: Final = 16 << 30
+"""Upper bound for `choose_installed_sizes`. It holds a site of 100,000 pages with their images."""
 
 FREE_BYTES_MIN: Final = 256 * _MIB
 """Free disk space below which a warning is raised: 4 times the level at which the KV store rejects
@@ -81,14 +83,47 @@ def choose_size_bytes(data_dir: Path, memory_bytes: int | None) -> int:
     """
     if memory_bytes is not None:
         return memory_bytes
-    size = min(read_memory_limit_bytes() // 8, DEFAULT_BYTES_MAX)
+    limit_bytes = min(read_memory_limit_bytes() // 8, DEFAULT_BYTES_MAX)
+    return read_existing_size_bytes(data_dir) or _fit_to_disk(data_dir, limit_bytes)
+
+
+def choose_installed_sizes(data_dir: Path) -> tuple[int, int]:
+    """Return the size of a new cache for a permanent node, and its part in memory, in bytes.
+
+    The cache gets up to 1/4 of the free disk space. Its memory is bounded too, because the origin
+    often runs on the same host. It is twice the default cache size: small objects can use only half
+    of the memory of a larger cache, and as many of them must fit as with the default.
+    """
+    default_bytes = choose_size_bytes(data_dir, None)
+    if is_memory_backed(data_dir):
+        return default_bytes, default_bytes
+    size_bytes = _fit_to_disk(data_dir, INSTALLED_BYTES_MAX)
+    return size_bytes, choose_memory_bytes(size_bytes, 2 * default_bytes, read_memory_limit_bytes())
+
+
+def _fit_to_disk(data_dir: Path, limit_bytes: int) -> int:
+    """Return a power of two within `limit_bytes` and 1/4 of the free space, but at least 64 MiB."""
     with contextlib.suppress(OSError):  # Errors are reported when the cache is opened.
-        arena = data_dir.absolute() / ARENA_FILE_NAME
-        if arena.exists() and SIZE_BYTES_MIN <= arena.stat().st_size <= SIZE_BYTES_MAX:
-            return arena.stat().st_size
-        directory = next(directory for directory in arena.parents if directory.exists())
-        size = min(size, shutil.disk_usage(directory).free // 4)
-    return 1 << max(size, DEFAULT_BYTES_MIN).bit_length() - 1
+        limit_bytes = min(limit_bytes, read_free_bytes(data_dir) // 4)
+    return 1 << max(limit_bytes, DEFAULT_BYTES_MIN).bit_length() - 1
+
+
+def read_existing_size_bytes(data_dir: Path) -> int | None:
+    """Return the size of the cache file, or None if there is no usable one."""
+    try:
+        size_bytes = (data_dir / ARENA_FILE_NAME).stat().st_size
+    except OSError:
+        return None
+    return size_bytes if SIZE_BYTES_MIN <= size_bytes <= SIZE_BYTES_MAX else None
+
+
+def read_free_bytes(path: Path) -> int:
+    """Return the free space of the disk that holds `path`, or that will once it is created."""
+    return shutil.disk_usage(_find_nearest_existing(path)).free
+
+
+def _find_nearest_existing(path: Path) -> Path:
+    return next(each for each in (path, *path.absolute().parents) if each.exists())
 
 
 def estimate_slab_table_bytes(size_bytes: int) -> int:
@@ -208,9 +243,8 @@ def is_memory_backed(path: Path) -> bool:
 
     Source: proc_pid_mountinfo(5).
     """
-    path = path.absolute()
     with contextlib.suppress(OSError):
-        device = next(one for one in (path, *path.parents) if one.exists()).stat().st_dev
+        device = _find_nearest_existing(path).stat().st_dev
         for line in Path("/proc/self/mountinfo").read_bytes().splitlines():
             if line.split()[2] == b"%d:%d" % (os.major(device), os.minor(device)):
                 return line.partition(b" - ")[2].startswith((b"tmpfs ", b"ramfs ", b"devtmpfs "))

@@ -23,8 +23,13 @@ UNIT = HERE.parents[1] / "neuro/cli/setup/neurocache.service"
 FROZEN = ROOT / "build" / "out" / "freeze" / "neurocache"
 LEARNING = (ROOT / "build" / "out" / "ml-bundle" / "learning").resolve()
 ARCHITECTURES = {"x86_64": "amd64", "aarch64": "arm64"}
+DIRECTORIES = (
+    *("DEBIAN", "etc/neurocache"),
+    *("usr/bin", "usr/lib/systemd/system", "usr/share/neurocache"),
+)
 SCRIPTS = ("postinst", "prerm", "postrm")
-CONFIGURATION = "etc/neurocache/config.toml"
+CONFIGURATION_END = "usr/share/neurocache/config-end.toml"
+"""`postinst` generates the configuration for the host, and appends this file to it."""
 NOTICES = "THIRD_PARTY_NOTICES.txt"
 COMPLETIONS = {
     "bash": "usr/share/bash-completion/completions/neurocache",
@@ -59,7 +64,7 @@ def build(folder: Path = FROZEN, learning: Path = LEARNING, target: Path = ROOT 
     with tempfile.TemporaryDirectory(dir=target) as made:
         tree = Path(made)
         tree.chmod(0o755)
-        for name in ("DEBIAN", "usr/bin", "usr/lib/systemd/system", "etc/neurocache"):
+        for name in DIRECTORIES:
             (tree / name).mkdir(parents=True)
         shutil.copytree(folder, tree / "usr/lib/neurocache", symlinks=True)
         shutil.copytree(learning, tree / "usr/lib/neurocache/learning", symlinks=True)
@@ -70,12 +75,11 @@ def build(folder: Path = FROZEN, learning: Path = LEARNING, target: Path = ROOT 
         (documents / NOTICES).symlink_to(f"../../../lib/neurocache/{NOTICES}")
         (documents / f"ML_{NOTICES}").symlink_to(f"../../../lib/neurocache/learning/{NOTICES}")
         shutil.copy(UNIT, tree / "usr/lib/systemd/system")
-        shutil.copy(HERE / "neurocache.toml", tree / CONFIGURATION)
+        shutil.copy(HERE / "config-end.toml", tree / CONFIGURATION_END)
         write_completions(tree)
         for name in SCRIPTS:
             shutil.copy(HERE / name, tree / "DEBIAN")
             (tree / "DEBIAN" / name).chmod(0o755)
-        (tree / "DEBIAN/conffiles").write_text(f"/{CONFIGURATION}\n")
         size = sum(path.lstat().st_size for path in tree.rglob("*") if path.is_file())
         control = CONTROL.format(
             version=neuro.__version__,

@@ -79,7 +79,7 @@ def add_site(origin: RecordingOrigin) -> Iterator[ServedNode]:
     """Run `config init`, and start a node with the file that it has written."""
     with contextlib.ExitStack() as stack:
         site = Installation(make_folder("fragments", stack), origin.port, origin.url, stack)
-        site.run(*PROGRAM, "config", "init", "--origin", origin.url)
+        site.run(*PROGRAM, "config", "init", "--origin", origin.url, "--memory=16MiB")
         file = site.folder / "neurocache.toml"
         assert 'recipe = "website"' in file.read_text()
         with served(site.folder.parent, f"--config={file}", program=PROGRAM) as node:

@@ -343,10 +343,11 @@ def test_config_init_reads_nothing_of_another_node(
 
 def test_config_init_keeps_what_was_given(capsys: pytest.CaptureFixture[str]) -> None:
     admin = f"127.0.0.1:{reserve_port()}"
-    args = ("--admin", admin, "--origin", "http://127.0.0.1:9", "--threads", "2")
+    args = ("--admin", admin, "--origin", "http://127.0.0.1:9", "--threads", "2", "--memory=1GiB")
     assert run(capsys, "config", "init", "mine.toml", *args)[0] == exit_codes.OK
     sections = tomllib.loads(Path("mine.toml").read_text())
     assert {name: keys for name, keys in sections.items() if keys} == {
+        "node": {"memory": "1GiB"},
         "edge": {"threads": 2},
         "origin": {"url": "http://127.0.0.1:9"},
         "admin": {"bind": admin},
@@ -363,7 +364,8 @@ def test_a_recipe_s_page_shows_the_lines_that_config_init_writes(
     monkeypatch.setenv("NEUROCACHE_ADMIN", f"127.0.0.1:{reserve_port()}")
     assert run(capsys, "config", "init", "--for", name)[0] == exit_codes.OK
     page = (ROOT / f"docs/recipes/{name}.md").read_text()
-    written = Path("neurocache.toml").read_text()
+    written, sizes = Path("neurocache.toml").read_text().split("\n[node]\n")
+    assert tomllib.loads(sizes).keys() == {"cache_size", "memory"}
     assert f"```toml\n{written}```" in page, f"paste `neurocache config init - --for {name}`"
     Path("s3.credentials").write_text("aws_access_key_id = a\naws_secret_access_key = b\n")
     assert run(capsys, "config", "validate")[0] == exit_codes.OK
@@ -387,6 +389,7 @@ def test_a_recipe_keeps_what_was_given(capsys: pytest.CaptureFixture[str]) -> No
     tables = tomllib.loads(Path("neurocache.toml").read_text())
     (site,) = tables.pop("site")
     assert (site["origins"], site["origin_host"]) == (["https://127.0.0.1:9"], "example.org")
+    assert tables.pop("node").keys() == {"cache_size", "memory"}
     assert tables == {"admin": {"bind": admin, "purge_from": "10.0.0.5/32"}}
     assert run(capsys, "config", "validate")[0] == exit_codes.OK
     assert run(capsys, "config", "init", "-", "--for", "drupal")[0] == exit_codes.USAGE

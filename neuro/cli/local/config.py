@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Annotated, Any, Final, NoReturn
 import typer
 
 from neuro.cli import exit_codes
+from neuro.cli.cache_choice import choose_cache_options
 from neuro.cli.error_output import print_detail, print_error
 from neuro.cli.local.config_loading import (
     ACCEPT_SERVE_OPTIONS,
@@ -108,6 +109,9 @@ def init(
 
     Each origin is tested. If its pages prove to be public, its site gets the recommended recipe,
     unless `--for` names one.
+
+    A new cache gets a size from the free disk space. The output for `-` omits that size, so that it
+    can be added to another configuration.
     """
     if recipe is not None and recipe not in RECIPES:
         fail(f"unknown recipe `{recipe}`", f"`--for` with one of {', '.join(RECIPES)}")
@@ -131,6 +135,9 @@ def init(
     values = running.loaded.values
     chosen = {item.option.path: item.value for item in values if item.source.startswith("--")}
     tests = _test_sites(running.loaded, chosen, recipe)
+    if str(file) != "-":
+        given = {item.option.path for item in values if item.source != "default"}
+        chosen |= choose_cache_options(running.loaded.config.node.data_dir, given)
     if recipe:
         text = _render_recipe(recipe, chosen, tests[0] if tests else None)
     else:

@@ -11,7 +11,6 @@ import json
 import os
 import resource
 import shlex
-import shutil
 import socket
 import stat
 import tempfile
@@ -336,7 +335,7 @@ def _measure_space(config: Config) -> tuple[int, int]:
     """Return the free bytes on the disk and the bytes that the cache has yet to allocate."""
     arena = config.node.data_dir.absolute() / cache_sizing.ARENA_FILE_NAME
     held = arena.stat().st_blocks * 512 if file_status.exists(arena) else 0
-    free = shutil.disk_usage(next(path for path in arena.parents if file_status.exists(path))).free
+    free = cache_sizing.read_free_bytes(config.node.data_dir)
     return free, max(0, config.node.cache_size_bytes - held)
 
 

@@ -18,11 +18,13 @@ from typing import TYPE_CHECKING, Annotated, Any, Final
 import typer
 
 from neuro.cli import exit_codes
+from neuro.cli.cache_choice import choose_cache_options
 from neuro.cli.error_output import print_detail, print_error
 from neuro.cli.serve import read_flags
 from neuro.cli.typer_extensions import fail
 from neuro.cluster.lifecycle.standalone_reset import has_unused_log
 from neuro.config import OPTIONS, Config, load_config
+from neuro.config.cache_sizing import ARENA_FILE_NAME, read_existing_size_bytes
 from neuro.config.load import load_values
 from neuro.config.overrides import SITE_FLAG, resolve_arguments
 from neuro.config.revision import is_shared
@@ -35,7 +37,13 @@ from neuro.server.startup_resources import probe_address
 from neuro.util import file_status
 from neuro.util.atomic_files import replace_file
 from neuro.util.config_paths import CONFIG_VARIABLE, SYSTEM_FILE, default_files
-from neuro.util.units import Address, format_address, parse_address
+from neuro.util.units import (
+    Address,
+    format_address,
+    format_size_bytes,
+    format_size_rounded,
+    parse_address,
+)
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping, Sequence
@@ -204,8 +212,11 @@ class Home:
             "cluster.tls_certificate_file": str(tls.certificate),
             "cluster.tls_key_file": str(tls.key),
         }
+        for path, size_bytes in choose_cache_options(self.data_dir, settings).items():
+            settings[path] = format_size_bytes(size_bytes)
         before = self.file.stat() if file_status.exists(self.file) else None
         if before is not None:
+            self._report_unused_cache()
             backup = self.file.replace(self.file.with_name(f"{self.file.name}.before"))
             print(f"saved the previous configuration as {backup}")
         text = _HEADER.format(command=command) + render_file(settings, shared)
@@ -213,6 +224,17 @@ class Home:
         if before is not None and os.geteuid() == 0:
             os.chown(self.file, before.st_uid, before.st_gid)
         print(f"wrote {self.file}; data and keys are in {self.data_dir}")
+
+    def _report_unused_cache(self) -> None:
+        """Name the cache of the node that this one replaces, such as the Debian package's."""
+        if read_existing_size_bytes(self.data_dir):  # This node continues the previous one.
+            return
+        previous = load_values(self.file, {})["node.data_dir"]
+        if size_bytes := read_existing_size_bytes(previous):
+            print(
+                f"the previous node's cache is no longer used; unless it has uploads, delete "
+                f"{previous / ARENA_FILE_NAME} to free {format_size_rounded(size_bytes)}"
+            )
 
 
 def _choose_file() -> Path:

@@ -218,7 +218,8 @@ def test_every_client_gets_its_version_with_the_file_of_config_init(
 ) -> None:
     file = tmp_path / "site.toml"
     with start_page_origin(render_versions) as origin:
-        assert main(["config", "init", str(file), "--origin", origin.url, *flags]) == 0
+        args = ("--origin", origin.url, "--memory=16MiB", *flags)
+        assert main(["config", "init", str(file), *args]) == 0
         with served(tmp_path, f"--config={file}") as node:
             check_clients(node)
 
