@@ -43,6 +43,7 @@ if TYPE_CHECKING:
 NODES_MAX: Final = 9
 """Maximum cluster size. More voters add no benefit, and more processes only overload the host."""
 READY_DEADLINE_S: Final = 60.0
+CONFIG_NAME: Final = "neurocache.toml"
 _POLL_S: Final = 0.05
 _LOG_TAIL_LINES: Final = 8
 ROLE_SUBCOMMAND: Final = "role"
@@ -112,17 +113,26 @@ class LocalCluster:
             nodes=nodes,
         )
         cluster = cls(location, state)
-        cluster.prepare(f"test-{state.name}", ("--origin", state.origin_url))
+        cluster.prepare(f"test-{state.name}", site_args=("--origin", state.origin_url))
         return cluster
 
-    def prepare(self, cluster_name: str, site_args: Sequence[str]) -> None:
-        """Build the nodes' command lines, and write the credentials that they refer to."""
+    def prepare(self, cluster_name: str, config: str = "", site_args: Sequence[str] = ()) -> None:
+        """Build the nodes' command lines, and write the files that they refer to.
+
+        Args:
+            config: Text of the nodes' configuration file. An empty one is written too, because the
+                nodes would otherwise read the file of a node that is installed on this host.
+        """
+        file = self.location.directory / CONFIG_NAME
+        file.write_text(config, encoding="utf-8")
         self.state.created_at = datetime.now(UTC).isoformat(timespec="seconds")
         self._write_token()
         if self.state.transport == "quic":
             self._make_certificates()
         for node in self.state.nodes:
-            node.command = self._make_command(node, cluster_name, site_args)
+            node.command = self._make_command(
+                node, cluster_name, ("--config", str(file), *site_args)
+            )
 
     def start(
         self, report: Callable[[str], None] = lambda _: None, origin_role: Sequence[str] = ()

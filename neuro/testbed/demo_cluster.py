@@ -39,7 +39,6 @@ SITE_PORT: Final = 8080
 """As with `serve` and `test start`, this port leads to node 1, unless that has been stopped."""
 DASHBOARD_PORT: Final = 9010
 """The first port after those of a test cluster's nodes. 9000 is the origin in the quickstart."""
-CONFIG_NAME: Final = "neurocache.toml"
 _POLL_S: Final = 0.2
 _CONFIG: Final = """\
 # The demo may run for days.
@@ -109,11 +108,9 @@ def _plan_cluster(
         nodes=nodes,
     )
     location.directory.mkdir(exist_ok=True)
-    config = location.directory / CONFIG_NAME
-    text = _CONFIG.format(origin=state.origin_url, features=features)
-    config.write_text(text, encoding="utf-8")
+    config = _CONFIG.format(origin=state.origin_url, features=features)
     cluster = LocalCluster(location, state)
-    cluster.prepare(f"{DEMO_CLUSTER_PREFIX}{origin_port}", ("--config", str(config)))
+    cluster.prepare(f"{DEMO_CLUSTER_PREFIX}{origin_port}", config)
     return cluster
 
 

@@ -12,9 +12,10 @@ from typing import TYPE_CHECKING
 
 import pytest
 
+from neuro.testbed.cluster import CONFIG_NAME
 from neuro.testbed.cluster_state import ClusterLocation
 from neuro.testbed.demo.race import PERIOD_S
-from neuro.testbed.demo_cluster import CONFIG_NAME, Demo
+from neuro.testbed.demo_cluster import Demo
 from neuro.testbed.http_client import fetch
 from tests.distribution.demo_viewer import (
     compare_waits,

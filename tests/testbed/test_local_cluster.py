@@ -92,6 +92,9 @@ class Shell:
 def shell(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Shell]:
     found = Shell(tmp_path_factory.mktemp("clusters"))
     log_directories.add(found.place)
+    found.environment["XDG_CONFIG_HOME"] = str(home := tmp_path_factory.mktemp("config"))
+    (home / "neurocache").mkdir()
+    (home / "neurocache/config.toml").write_text('node.cache_size = "48MiB"\n')
     out = found.run("start", "-n", "3", "--auto-ports", "--memory", "16MiB")
     try:
         assert [line.split()[:4] for line in out.splitlines()[:3]] == [
@@ -104,6 +107,11 @@ def shell(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Shell]:
         found.run("stop", "--all")
         assert not (found.place / "default").exists()
         assert not [pid for pid in pids if Path(f"/proc/{pid}/cwd").exists()]
+
+
+@pytest.mark.slow
+def test_nodes_ignore_the_configuration_of_the_host(shell: Shell) -> None:
+    assert [file.stat().st_size for file in shell.place.glob("default/*/arena")] == [16 << 20] * 3
 
 
 @pytest.mark.slow
