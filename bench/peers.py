@@ -58,14 +58,14 @@ class Nginx(Peer):
     def sites(self) -> str:
         """Return the content of the `http` block."""
 
-    def render_tuning(self) -> str:
+    def render_tuning(self, keys_mib: int = 16) -> str:
         """Return the shared directives of the `http` block, with the zones `main` and `timer`."""
         at, size = self.folder, self.disk_bytes or servers.MEMORY_BYTES
         return f"""
   sendfile on; tcp_nopush on; output_buffers 2 256k;
   ssl_buffer_size 64k; http3_stream_buffer_size 192k;
   open_file_cache max=1000; open_file_cache_min_uses 2;
-  proxy_cache_path {at}/cache levels=2 keys_zone=main:16m max_size={size} inactive=1d
+  proxy_cache_path {at}/cache levels=2 keys_zone=main:{keys_mib}m max_size={size} inactive=1d
     use_temp_path=off manager_files=10000;
   proxy_cache_path {at}/timer keys_zone=timer:1m max_size=1 manager_files=1 manager_sleep=250ms;
   proxy_cache_min_uses {self.min_uses}; proxy_cache_lock on; proxy_cache_revalidate on;

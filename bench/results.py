@@ -11,7 +11,7 @@ import re
 import subprocess
 import sys
 from html import escape
-from math import ceil, inf, log
+from math import ceil, floor, inf, log, log10
 from pathlib import Path
 from statistics import mean
 from typing import TYPE_CHECKING, Final, NamedTuple
@@ -227,6 +227,10 @@ def render_chart(title: str, panels: Mapping[str, Mapping[str, float]]) -> str:
     return _render_svg(title, parts, top - 12)
 
 
+def _render_text(x: int, y: int, text: str, anchor: str) -> str:
+    return f'<text x="{x}" y="{y}" text-anchor="{anchor}">{escape(text)}</text>'
+
+
 def _render_svg(title: str, parts: Sequence[str], height: int) -> str:
     width = 2 * _PANEL_WIDTH
     heading = f'<text x="16" y="26" font-size="15" font-weight="bold">{escape(title)}</text>'
@@ -265,6 +269,40 @@ def write_chart(name: str, title: str, panels: Mapping[str, Mapping[str, float]]
     _write_picture(name, render_chart(title, panels))
 
 
+def _render_plot(
+    title: str,
+    x_title: str,
+    ticks: tuple[Mapping[int, str], Mapping[int, str]],
+    lines: Mapping[str, Sequence[tuple[int, int]]],
+    labels: Sequence[str] = (),
+) -> str:
+    """Render axes and lines from coordinates. `ticks` has the labels of both axes, by position."""
+    parts = [_render_text((_PLOT_LEFT + _PLOT_RIGHT) // 2, _PLOT_BOTTOM + 42, x_title, "middle")]
+    parts += [_render_text(x, _PLOT_BOTTOM + 20, text, "middle") for x, text in ticks[0].items()]
+    for y, text in ticks[1].items():
+        parts.append(f'<path d="M{_PLOT_LEFT} {y}H{_PLOT_RIGHT}" stroke="#e2e8f0"/>')
+        parts.append(_render_text(_PLOT_LEFT - 10, y + 4, text, "end"))
+    for index, (label, line) in enumerate(lines.items()):
+        color = _OWN_COLOR if label == PRODUCT else _LINE_COLORS[index]
+        style = f'fill="none" stroke="{color}" stroke-width="2.5"'
+        points = " ".join(f"{x},{y}" for x, y in line)
+        legend_y = _PLOT_TOP + _BAR_STEP * (len(lines) - index)
+        parts += [
+            f'<polyline points="{points}" {style}/>',
+            f'<path d="M{_PLOT_RIGHT + 16} {legend_y}h20" {style}/>',
+            _render_text(_PLOT_RIGHT + 42, legend_y + 4, label, "start"),
+        ]
+    return _render_svg(title, [*parts, *labels], _PLOT_BOTTOM + 56)
+
+
+def _place_x(share: float) -> int:
+    return round(_PLOT_LEFT + (_PLOT_RIGHT - _PLOT_LEFT) * share)
+
+
+def _place_y(share: float) -> int:
+    return round(_PLOT_BOTTOM - (_PLOT_BOTTOM - _PLOT_TOP) * share)
+
+
 def render_line_chart(title: str, x_title: str, curves: Mapping[str, Mapping[int, float]]) -> str:
     """Render up to 4 SVG lines, with a logarithmic x axis and a y axis from 0.
 
@@ -273,31 +311,51 @@ def render_line_chart(title: str, x_title: str, curves: Mapping[str, Mapping[int
     """
     xs = sorted({x for curve in curves.values() for x in curve})
     y_max = _GRID_STEP * ceil(max(max(curve.values()) for curve in curves.values()) / _GRID_STEP)
+    places = {x: _place_x(log(x / xs[0], xs[-1] / xs[0])) for x in xs}
+    x_ticks = {place: f"{x:,}" for x, place in places.items()}
+    y_ticks = {_place_y(y / y_max): str(y) for y in range(0, y_max + 1, _GRID_STEP)}
+    lines = {
+        label: [(places[x], _place_y(y / y_max)) for x, y in sorted(curve.items())]
+        for label, curve in curves.items()
+    }
+    return _render_plot(title, x_title, (x_ticks, y_ticks), lines)
 
-    def place_x(x: int) -> int:
-        return round(_PLOT_LEFT + (_PLOT_RIGHT - _PLOT_LEFT) * log(x / xs[0], xs[-1] / xs[0]))
 
-    def place_y(y: float) -> int:
-        return round(_PLOT_BOTTOM - (_PLOT_BOTTOM - _PLOT_TOP) * y / y_max)
+def render_point_chart(
+    title: str, x_title: str, curves: Mapping[str, Mapping[str, tuple[float, float]]]
+) -> str:
+    """Render up to 4 SVG lines through named points, with linear axes from 0.
 
-    def render_text(x: int, y: int, text: str, anchor: str) -> str:
-        return f'<text x="{x}" y="{y}" text-anchor="{anchor}">{escape(text)}</text>'
+    Args:
+        curves: The x and y values, by the label of their line and by the name of their point.
+    """
+    points = [point for curve in curves.values() for point in curve.items()]
+    xs, ys = (_choose_ticks(max(values[axis] for _, values in points)) for axis in (0, 1))
 
-    parts = [render_text((_PLOT_LEFT + _PLOT_RIGHT) // 2, _PLOT_BOTTOM + 42, x_title, "middle")]
-    parts += [render_text(place_x(x), _PLOT_BOTTOM + 20, f"{x:,}", "middle") for x in xs]
-    for y in range(0, y_max + 1, _GRID_STEP):
-        parts.append(f'<path d="M{_PLOT_LEFT} {place_y(y)}H{_PLOT_RIGHT}" stroke="#e2e8f0"/>')
-        parts.append(render_text(_PLOT_LEFT - 10, place_y(y) + 4, str(y), "end"))
-    for index, (label, curve) in enumerate(curves.items()):
-        style = f'fill="none" stroke="{_LINE_COLORS[index]}" stroke-width="2.5"'
-        points = " ".join(f"{place_x(x)},{place_y(y)}" for x, y in sorted(curve.items()))
-        legend_y = _PLOT_TOP + _BAR_STEP * (len(curves) - index)
-        parts += [
-            f'<polyline points="{points}" {style}/>',
-            f'<path d="M{_PLOT_RIGHT + 16} {legend_y}h20" {style}/>',
-            render_text(_PLOT_RIGHT + 42, legend_y + 4, label, "start"),
-        ]
-    return _render_svg(title, parts, _PLOT_BOTTOM + 56)
+    def place(x: float, y: float) -> tuple[int, int]:
+        return _place_x(x / xs[-1]), _place_y(y / ys[-1])
+
+    ticks = {place(x, 0)[0]: f"{x:g}" for x in xs}, {place(0, y)[1]: f"{y:g}" for y in ys}
+    lines = {label: [place(*each) for each in curve.values()] for label, curve in curves.items()}
+    labels = []
+    for name, values in points:
+        x, y = place(*values)
+        labels += [f'<circle cx="{x}" cy="{y}" r="3"/>', _render_text(x + 6, y - 6, name, "start")]
+    return _render_plot(title, x_title, ticks, lines, labels)
+
+
+def _choose_ticks(largest: float) -> list[float]:
+    """Return at most 11 round values, from 0 to at least `largest`."""
+    unit = 10.0 ** floor(log10(largest or 1))
+    step = next(unit * each for each in (0.2, 0.5, 1) if largest <= 10 * unit * each)
+    return [index * step for index in range(max(1, ceil(largest / step)) + 1)]
+
+
+def write_point_chart(
+    name: str, title: str, x_title: str, curves: Mapping[str, Mapping[str, tuple[float, float]]]
+) -> None:
+    """Write a chart to docs/pictures/NAME.svg. See `render_point_chart`."""
+    _write_picture(name, render_point_chart(title, x_title, curves))
 
 
 def write_line_chart(

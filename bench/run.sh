@@ -20,6 +20,10 @@ comparison) # compare waiting time and costs with nginx and Varnish, with and wi
     make --no-print-directory program
     $python -m bench.comparison.run --program dist/neurocache ${BENCH_ARGS:-}
     ;;
+tradeoff) # chart waiting time against outdated views, for four settings of a node and of nginx (40 minutes); "--case whole-site" takes 8 hours
+    make --no-print-directory program
+    $python -m bench.comparison.tradeoff --program dist/neurocache ${BENCH_ARGS:-}
+    ;;
 regions) # compare miss latency in three simulated regions with an nginx in each (1 minute); needs root
     $python -m bench.regions.run --check ${BENCH_ARGS:-}
     ;;

@@ -59,8 +59,8 @@ _OVERTIME_S_MAX: Final = 120
 _MAINTENANCE_S: Final = 0.2
 _TRAINING_POLL_S: Final = 0.5
 _MEMORY_POLL_S_MAX: Final = 4.0
-_THREAD_COUNT: Final = 6
-"""Five tasks run throughout a measurement, and one more reads the load generator's output."""
+_THREAD_COUNT: Final = 5
+"""Besides the crawler, four tasks run throughout, and one reads the load generator's output."""
 _ORIGIN_SHARE: Final = 0.05
 """`origin_percent` of the recipe's background checks."""
 
@@ -167,6 +167,9 @@ class Editor:
         self._cache, self._site = cache, site
         self.counts = Counter(purges=0, failed_purges=0)
         self.stopped = threading.Event()
+        self._crawl_lock = threading.Lock()
+        self._slugs = itertools.cycle(sorted(site.slugs))
+        self._budget = OriginBudget(_ORIGIN_SHARE, self._read_site_time_s())
 
     def edit(self) -> None:
         """Edit pages, chosen by popularity, until `stopped` is set."""
@@ -188,17 +191,21 @@ class Editor:
             self._cache.maintain(client.fetch)
 
     def crawl(self) -> None:
-        """Request the sitemap's pages one at a time, within the budget of a node's checks."""
-        budget, slugs = OriginBudget(_ORIGIN_SHARE, time.monotonic()), sorted(self._site.slugs)
-        for client, slug in zip(self._repeat(0), itertools.cycle(slugs)):
-            budget.refill(time.monotonic())
-            while budget.fill <= 0:
-                if self.stopped.wait(1):
-                    return
-                budget.refill(time.monotonic())
+        """Request the sitemap's pages, within the budget of a node's checks. Thread-safe."""
+        for client in self._repeat(0):
+            with self._crawl_lock:
+                self._budget.refill(self._read_site_time_s())
+                slug = next(self._slugs) if self._budget.fill > 0 else None
+            if slug is None:
+                self.stopped.wait(1)
+                continue
             began_s = time.monotonic()
             client.fetch("GET", f"/{slug}/")
-            budget.charge(time.monotonic() - began_s)
+            with self._crawl_lock:
+                self._budget.charge(time.monotonic() - began_s)
+
+    def _read_site_time_s(self) -> float:
+        return time.monotonic() * self._cache.time_scale
 
     def _repeat(self, interval_s: float) -> Iterator[_Client]:
         with contextlib.closing(_Client(self._cache)) as client:
@@ -339,11 +346,9 @@ class _Phase(NamedTuple):
         return f"{self.rate}:{self.seconds}:{100 if self.is_measured else 1}"
 
 
-def _plan_phases(
-    fill_requests: int, rates: Sequence[int], seconds: float, rounds: int
-) -> list[_Phase]:
+def _plan_phases(fill: _Phase, rates: Sequence[int], seconds: float, rounds: int) -> list[_Phase]:
     """Return the phases. They end by the clock, so two servers pass through them together."""
-    phases = [_Phase(_FILL_RATE, fill_requests / _FILL_RATE)]
+    phases = [fill]
     for rate in rates:
         total_s = seconds if rate else min(seconds, SATURATION_S_MAX)
         count = rounds if rate else min(rounds, SATURATION_ROUNDS_MAX)
@@ -361,11 +366,13 @@ def measure(
     rounds: int = 1,
     *,
     fill_requests_per_mib: int = _FILL_REQUESTS_PER_MIB,
+    warm_up_s: float = 0,
 ) -> Iterator[Run]:
     """Fill a running cache, then yield the rounds of each rate. The traffic never pauses.
 
     Args:
         seconds: The duration of all rounds at one fixed rate.
+        warm_up_s: If set, the cache is not filled, but gets the first rate for this long.
 
     Raises:
         RuntimeError: The load generator failed or timed out, and has printed the reason. Or a node
@@ -373,11 +380,16 @@ def measure(
     """
     folder, editor, jobs = cache.folder.parent, Editor(cache, site), TrainingJobs(cache)
     anonymous = AnonymousMemory(cache)
-    phases = _plan_phases(fill_requests_per_mib * (cache.disk_bytes >> 20), rates, seconds, rounds)
+    # In a full cache, a faster crawler would only evict the pages that visitors need.
+    crawler_count = cache.time_scale if cache.holds_whole_site else 1
+    fill = _Phase(_FILL_RATE, fill_requests_per_mib * (cache.disk_bytes >> 20) / _FILL_RATE)
+    phases = _plan_phases(
+        _Phase(rates[0], warm_up_s) if warm_up_s else fill, rates, seconds, rounds
+    )
     command = [f"{folder}/load", HOST, str(cache.port), cache.protocols, f"{folder}/plan"]
     command += [f"{folder}/versions", *map(str, phases)]
     with (
-        ThreadPoolExecutor(_THREAD_COUNT) as pool,
+        ThreadPoolExecutor(_THREAD_COUNT + crawler_count) as pool,
         subprocess.Popen(command, stdout=subprocess.PIPE) as load,
     ):
 
@@ -391,7 +403,8 @@ def measure(
 
         tasks = [pool.submit(editor.edit), pool.submit(editor.maintain)]
         tasks += [pool.submit(sampler.watch, editor.stopped) for sampler in (jobs, anonymous)]
-        tasks += [pool.submit(editor.crawl)] if cache.has_crawler else []
+        if cache.has_crawler:
+            tasks += [pool.submit(editor.crawl) for _ in range(crawler_count)]
         try:
             print_progress(f"measuring {cache.title}, PID {cache.pid}, in {cache.folder}")
             while any(phase.is_measured for phase in phases):

@@ -6,13 +6,17 @@ in milliseconds. `GET /edit/PATH` changes a page and returns its new version.
 `X-Version` is its version. The load generator compares that with the file VERSIONS, which has two
 32-bit integers for each page: its current version, and its version one scaled minute ago.
 
-Usage: python -m bench.comparison.origin PORT VERSIONS SEED
+Usage: python -m bench.comparison.origin PORT VERSIONS SEED TTL_S two-kinds|log-normal
+
+With a TTL_S of 0, pages have neither a TTL nor a validator, like those of WordPress. The last
+argument is the distribution of their change rates.
 """
 
 from __future__ import annotations
 
 import asyncio
 import gc
+import itertools
 import mmap
 import random
 import sys
@@ -24,7 +28,7 @@ from typing import Final, cast
 
 import uvloop
 
-from bench.comparison.site import CHANGE_INTERVALS_S, MINUTE_S, PAGE_COUNT, PAGE_TTL_S, Site
+from bench.comparison.site import MINUTE_S, PAGE_COUNT, PAGE_TTL_S, Site, list_change_rates
 
 _MEDIA_TYPES: Final = {
     "": "text/html; charset=utf-8",
@@ -35,6 +39,7 @@ _MEDIA_TYPES: Final = {
     "xml": "application/xml",
     "jpg": "image/jpeg",
 }
+_FILE_TTL_S: Final = 86_400
 _NUMBER: Final = b"HTTP/1.1 200 OK\r\nContent-Length: 12\r\n\r\n%12d"
 _format_date: Final = lru_cache(1)(formatdate)
 
@@ -42,8 +47,12 @@ _format_date: Final = lru_cache(1)(formatdate)
 class Origin:
     """The site, the versions of its pages and the request counter."""
 
-    def __init__(self, versions: Path, seed: int) -> None:
-        self._site = Site()
+    def __init__(
+        self, versions: Path, seed: int, page_ttl_s: int = PAGE_TTL_S, changes: str = "two-kinds"
+    ) -> None:
+        self._site, self._page_ttl_s = Site(), page_ttl_s
+        rates = list_change_rates(is_log_normal=changes == "log-normal")
+        self._cumulative_rates = list(itertools.accumulate(rates))
         with versions.open("w+b") as file:
             file.truncate(2 * 4 * PAGE_COUNT)
             numbers = memoryview(mmap.mmap(file.fileno(), 0)).cast("I")
@@ -54,13 +63,11 @@ class Origin:
 
     async def change_pages(self) -> None:
         """Keep changing pages without a purge, each at Poisson times."""
-        rng, due_s, step = self._changes, time.monotonic(), len(CHANGE_INTERVALS_S)
-        rates = [PAGE_COUNT / step / interval_s for interval_s in CHANGE_INTERVALS_S]
+        rng, due_s = self._changes, time.monotonic()
         while True:
-            due_s += rng.expovariate(sum(rates))
+            due_s += rng.expovariate(self._cumulative_rates[-1])
             await asyncio.sleep(due_s - time.monotonic())
-            (first,) = rng.choices(range(step), rates)
-            self._change(rng.randrange(first, PAGE_COUNT, step))
+            self._change(*rng.choices(range(PAGE_COUNT), cum_weights=self._cumulative_rates))
 
     def _change(self, page: int) -> None:
         def record_a_minute_later() -> None:
@@ -99,8 +106,9 @@ class Origin:
         if not extension and "wordpress_logged_in" in head:
             headers = f"Cache-Control: private, no-store\r\nX-Resource: private {path}\r\n"
         else:
-            headers = f"Cache-Control: public, max-age={86_400 if extension else PAGE_TTL_S}\r\n"
-            headers += f"ETag: {tag}\r\nX-Resource: public {path}\r\n"
+            headers = f"X-Resource: public {path}\r\n"
+            if ttl_s := _FILE_TTL_S if extension else self._page_ttl_s:
+                headers += f"Cache-Control: public, max-age={ttl_s}\r\nETag: {tag}\r\n"
         headers += f"X-Version: {version}\r\n"
         headers += f"Date: {_format_date(int(time.time()), usegmt=True)}\r\n"
         if tag in head:
@@ -135,4 +143,5 @@ async def main(port: int, origin: Origin) -> None:
 
 
 if __name__ == "__main__":
-    uvloop.run(main(int(sys.argv[1]), Origin(Path(sys.argv[2]), int(sys.argv[3]))))
+    port, versions, seed, ttl_s, changes = sys.argv[1:]
+    uvloop.run(main(int(port), Origin(Path(versions), int(seed), int(ttl_s), changes)))

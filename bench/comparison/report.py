@@ -56,6 +56,7 @@ LONG_OUTDATED_VIEWS: Final = Metric(
 ORIGIN: Final = Metric(
     "Origin requests per 100", lambda run: 100 * run.origin_requests / run.requests, 1
 )
+ORIGIN_TIME: Final = Metric("Origin time per page view (ms)", lambda run: run.origin_ms / run.views)
 CPU: Final = Metric("CPU time per request (µs)", lambda run: run.cpu_us / run.requests)
 MEMORY: Final = Metric(
     "Memory beyond the cache (MiB)", lambda run: (run.memory_bytes - run.cache_bytes) / 2**20
@@ -94,7 +95,7 @@ _DETAILS: Final = (
     Metric(
         "Waiting for a polled lock, at most (ms)", lambda run: 1e3 * run.lock_wait_s / run.views
     ),
-    Metric("Origin time per page view (ms)", lambda run: run.origin_ms / run.views),
+    ORIGIN_TIME,
     Metric(
         "Rule files, prefetches and preloads per 100",
         lambda run: 100 * run.speculative_requests / run.requests,

@@ -23,7 +23,7 @@ from typing import TYPE_CHECKING, Final
 from bench.comparison import report
 from bench.comparison.measure import RUN_ERRORS, Run, measure, prepare_load
 from bench.comparison.servers import CACHES, Cache, NeuroCache, Nginx, Origin, PreviousNeuroCache
-from bench.comparison.site import VISIT_COUNT, Site
+from bench.comparison.site import DAY_S, TIME_SCALE, VISIT_COUNT, Site
 from bench.results import (
     RESULTS_DIRECTORY,
     RUN_S_MIN,
@@ -48,7 +48,8 @@ def parse(arguments: list[str] | None) -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="python -m bench.comparison.run", description=__doc__)
     add = parser.add_argument
     servers = [name for name in CACHES if name != PreviousNeuroCache.name]
-    add("--servers", nargs="*", choices=servers, default=servers, help="each runs in one pair")
+    usual = [name for name in servers if not CACHES[name].setting]
+    add("--servers", nargs="*", choices=servers, default=usual, help="each runs in one pair")
     add("--reference", choices=servers, help="the second server of each pair")
     add("--previous", type=os.path.abspath, help="an older build, to run beside a default node")
     add("--rates", nargs="+", type=int, default=RATES, help="requests/s; 0 is saturation")
@@ -57,6 +58,13 @@ def parse(arguments: list[str] | None) -> argparse.Namespace:
     add("--protocol", choices=("h2", "h3"), help="use it for all visits, to profile a server")
     add("--purges-per-s", type=float, help="another purge rate; the results are only printed")
     add("--cache-mib", type=int, default=256)
+    add(
+        "--whole-site-days",
+        type=float,
+        default=0,
+        help="warm up a cache that holds the whole site for this long, in the site's time; "
+        "change rates are then log-normal",
+    )
     add("--visits", type=int, default=VISIT_COUNT, help="visits until the traffic repeats")
     add("--program", type=os.path.abspath, help="another build of neurocache")
     add("--directory", type=os.path.abspath, default="/var/tmp", help="for the caches and logs")
@@ -74,6 +82,8 @@ def parse(arguments: list[str] | None) -> argparse.Namespace:
         parser.error(f"--write needs --seconds {report.LONG_S_MIN} or more for {report.OURS}")
     if options.write and not set(options.rates) <= set(RATES):
         parser.error(f"--write needs --rates from {RATES}, for which the page has sections")
+    if options.write and options.whole_site_days:
+        parser.error("--write excludes --whole-site-days; use bench.comparison.tradeoff")
     round_s = options.seconds / options.rounds
     if options.write and round_s < RUN_S_MIN:
         parser.error(f"--write needs rounds of at least {RUN_S_MIN} s, but one has {round_s:.1f} s")
@@ -88,9 +98,19 @@ def list_pairs(options: argparse.Namespace) -> list[tuple[str, str]]:
     return pairs
 
 
+def _make_origin(folder: Path, options: argparse.Namespace) -> Origin:
+    origin = Origin(folder / "origin", 0, max(os.sched_getaffinity(0)))
+    origin.page_ttl_s = 0
+    if options.whole_site_days:
+        origin.changes = "log-normal"
+    return origin
+
+
 def _make_cache(name: str, folder: Path, origin: Origin, options: argparse.Namespace) -> Cache:
     cache = CACHES[name](folder / name, origin.port, options.server_core)
     cache.disk_bytes = options.cache_mib << 20
+    cache.time_scale = TIME_SCALE
+    cache.holds_whole_site = bool(options.whole_site_days)
     cache.protocols = options.protocol or cache.protocols
     if options.purges_per_s:
         cache.purge_interval_s = 1 / options.purges_per_s
@@ -113,6 +133,7 @@ def _run_pair(
             options.seconds,
             options.rounds,
             fill_requests_per_mib=FILL_REQUESTS_PER_MIB,
+            warm_up_s=options.whole_site_days * DAY_S,
         )
         return [replace(run, pair=" ".join(pair), is_reference=cache is caches[1]) for run in runs]
 
@@ -124,7 +145,7 @@ def _run_pair(
             running.callback(shutil.rmtree, folder / side, ignore_errors=True)
             for file in ("load", "plan"):
                 (folder / side / file).symlink_to(folder / file)
-            origins.append(Origin(folder / side / "origin", 0, max(os.sched_getaffinity(0))))
+            origins.append(_make_origin(folder / side, options))
             caches.append(_make_cache(name, folder / side, origins[-1], options))
             write_certificate(caches[-1])  # Threads would race for its key.
         start(running, *origins, *caches)
@@ -170,13 +191,16 @@ def write_page(runs: list[Run]) -> None:
     write_summary(PAGE, comparisons, keeps_other_rows=True)
 
 
-def main(arguments: list[str] | None = None) -> int:
-    """Measure, save each run as it ends, and report all saved runs."""
-    options = parse(arguments)
+def collect_runs(options: argparse.Namespace, *, isolates: bool) -> tuple[list[Run], list[str]]:
+    """Measure, and save each run as it ends. Return all saved runs, and the errors.
+
+    Args:
+        isolates: Move this process to a network namespace of its own.
+    """
     for name in {name for pair in list_pairs(options) for name in pair}:
         if text := CACHES[name].missing():
             raise SystemExit(text)
-    if arguments is None:  # After the downloads, which need the host's network.
+    if isolates:  # After the downloads, which need the host's network.
         enter_network_namespace()
     resource.setrlimit(resource.RLIMIT_NOFILE, resource.getrlimit(resource.RLIMIT_NOFILE)[1:] * 2)
     errors = []
@@ -189,13 +213,20 @@ def main(arguments: list[str] | None = None) -> int:
                 print_progress(run)
             elif not run.views:
                 # Most results are per page view. Saving this round would break a later `--append`.
-                print_progress(f"{run.server} had no page view in a round: raise --seconds")
-                return 1
+                errors.append(f"{run.server} had no page view in a round: raise --seconds")
+                print_progress(errors[-1])
+                return [], errors
             else:
                 runs.append(run)
                 print(json.dumps(asdict(run)), file=file, flush=True)
                 print_progress(report.summarize(run))
-    errors += report.list_errors(runs)
+    return runs, [*errors, *report.list_errors(runs)]
+
+
+def main(arguments: list[str] | None = None) -> int:
+    """Measure, and report all saved runs."""
+    options = parse(arguments)
+    runs, errors = collect_runs(options, isolates=arguments is None)
     missed, text = [*report.list_missed_targets(runs)], report.render_tables(runs)
     print(text, *errors, *(f"Missed: {each}" for each in missed), sep="\n")
     print(*(f"Aim not reached: {each}" for each in report.list_missed_aims(runs)), sep="\n")

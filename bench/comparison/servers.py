@@ -14,17 +14,19 @@ from typing import TYPE_CHECKING, Final
 
 from bench import peers, servers
 from bench.comparison.programs import DEBIAN_ROOT, locate_debian_program
-from bench.comparison.site import HOST, PURGE_INTERVAL_S
+from bench.comparison.site import HOST, PAGE_TTL_S, PURGE_INTERVAL_S
 from bench.results import ROOT
 from bench.servers import Node, write_certificate
 from neuro.config.sites.recipes import RECIPES
 from neuro.features.learning.gpt.active_model import DISABLE_VARIABLE
+from neuro.util import scaled_clock
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
 _SHARED_PATHS: Final = "wp-includes|wp-content/themes"
 _PURGE_MODULE: Final = DEBIAN_ROOT / "usr/lib/nginx/modules/ngx_http_cache_purge_module.so"
+_RECIPE_TTL_S: Final = 600
 _TRACKING: Final = "(utm_[a-z]+|gclid|fbclid)=[^&]*&?"
 
 
@@ -33,6 +35,8 @@ class Origin(servers.Server):
 
     name = "origin"
     seed = 0
+    page_ttl_s = PAGE_TTL_S
+    changes = "two-kinds"
 
     def environment(self) -> dict[str, str]:
         """Make this checkout importable."""
@@ -40,7 +44,8 @@ class Origin(servers.Server):
 
     def command(self) -> list[str]:
         """Return the command that runs the module."""
-        arguments = self.port, self.folder.with_name("versions"), self.seed
+        versions = self.folder.with_name("versions")
+        arguments = self.port, versions, self.seed, self.page_ttl_s, self.changes
         return [sys.executable, "-m", "bench.comparison.origin", *map(str, arguments)]
 
 
@@ -53,6 +58,9 @@ class Cache(servers.Server):
         purge_interval_s: Time between the edits with a purge.
         has_crawler: Whether a crawler requests the pages of the sitemap through the cache.
         reference: The server that runs beside this one.
+        time_scale: How much faster than real time its TTL for pages and its limits run.
+        holds_whole_site: Whether nothing is ever evicted.
+        setting: For a point of the trade-off chart, how long or how often it serves stale.
     """
 
     title = ""
@@ -62,6 +70,14 @@ class Cache(servers.Server):
     purge_interval_s = PURGE_INTERVAL_S
     has_crawler = False
     reference = "nginx-tuned"
+    time_scale = 1
+    holds_whole_site = False
+    setting = ""
+
+    @property
+    def page_ttl_s(self) -> int:
+        """The recipe's TTL for a page that has none from the origin."""
+        return _RECIPE_TTL_S // self.time_scale
 
     def purge(self, send: Callable[..., object], path: str) -> None:
         """Purge a URL by calling `send` with a method and a path."""
@@ -102,11 +118,16 @@ class NeuroCache(Cache, Node):
         pem = write_certificate(self)
         pem.chmod(0o600)
         self.config = f'[admin]\npurge_from = ["127.0.0.1"]\n{self.sections}'
+        rules = self.rules.replace('ttl = "10m"', f'ttl = "{self.page_ttl_s}s"')
         for host in self.hosts:
             self.config += f'[[site]]\nhosts = ["{host}"]\n'
-            self.config += f'origins = ["http://127.0.0.1:{self.origin_port}"]\n{self.rules}'
+            self.config += f'origins = ["http://127.0.0.1:{self.origin_port}"]\n{rules}'
         log = ("--access-log", "--access-log-file", f"{self.folder}/access.log")
         return [*Node.command(self), "--tls", f"{pem},{pem}", *log]
+
+    def environment(self) -> dict[str, str]:
+        """Scale the node's limits in time."""
+        return {scaled_clock.VARIABLE: str(self.time_scale)}
 
     def check_models(self) -> None:
         """Compare `models` with the node's status."""
@@ -131,7 +152,7 @@ class NeuroCacheWithHandRule(NeuroCache):
 
     def environment(self) -> dict[str, str]:
         """Keep the node from loading a model."""
-        return {DISABLE_VARIABLE: "1"}
+        return super().environment() | {DISABLE_VARIABLE: "1"}
 
 
 class NeuroCacheWithFormulas(NeuroCache):
@@ -162,7 +183,7 @@ class PreviousNeuroCache(NeuroCache):
 
     name = "neurocache-previous"
     title = "NeuroCache, previous release"
-    rules = 'recipe = "wordpress"\n'
+    rules = 'recipe = "wordpress"\n[[site.ttl]]\ncontent_types = ["text/html"]\nttl = "10m"\n'
 
 
 class Nginx(Cache, peers.Nginx):
@@ -176,6 +197,11 @@ class Nginx(Cache, peers.Nginx):
     uses_page_cache = True
     connections_max = 12_288  # Each QUIC stream takes one.
     image_min_uses = 1
+    shared_paths = _SHARED_PATHS
+    """The files that logged-in users get from the cache too."""
+    rule_condition = "$is_logged_in"
+    """Speculation rules are sent if this is empty."""
+    compressor_directives = ""
     directives = "proxy_cache_use_stale error timeout;"
     main_directives = f'load_module "{_PURGE_MODULE}";'
     _timer_keys = itertools.count()
@@ -183,36 +209,40 @@ class Nginx(Cache, peers.Nginx):
     def sites(self) -> str:
         """Return the configuration."""
         at, pem = self.folder, write_certificate(self)
-        return f"""{self.render_tuning()}
+        image_min_uses = 1 if self.holds_whole_site else self.image_min_uses
+        return f"""{self.render_tuning(keys_mib=128 if self.holds_whole_site else 16)}
   ssl_certificate {pem}; ssl_certificate_key {pem}; ssl_protocols TLSv1.3;
   upstream origin {{ server 127.0.0.1:{self.origin_port}; {peers.KEEP_ALIVE} }}
   upstream gzip {{ server unix:{at}/gzip.sock; {peers.KEEP_ALIVE} }}
   map $args $clean_args {{ ~^(.*){_TRACKING}(.*)$ $1$3; default $args; }}
   map $http_accept_encoding $encoding {{ ~gzip gzip; }}
   map $http_cookie $is_logged_in {{ ~wordpress_logged_in 1; }}
-  map $is_logged_in$sent_http_content_type $rules {{ ~^text/html '"/rules.json"'; }}
+  map $uri $is_bypassed {{ ~^/({self.shared_paths})/ 0; default $is_logged_in; }}
+  map {self.rule_condition}$sent_http_content_type $rules {{ ~^text/html '"/rules.json"'; }}
   log_format timed '$remote_addr - $remote_user [$time_local] "$request" $status $body_bytes_sent '
     '"$http_referer" "$http_user_agent" $upstream_cache_status $request_time';
   gzip on; gzip_vary on; gzip_proxied any; gzip_types text/css text/javascript;
   proxy_set_header Host $host;
   proxy_set_header X-Forwarded-For $proxy_add_x_forwarded_for;
   proxy_set_header X-Forwarded-Proto https;
-  server {{ listen unix:{at}/gzip.sock backlog=4096; location / {{ proxy_pass http://origin; }} }}
+  server {{
+    listen unix:{at}/gzip.sock backlog=4096; {self.compressor_directives}
+    location / {{ proxy_pass http://origin; }}
+  }}
   server {{
     listen {self.address}:{self.port} ssl backlog=1024; http2 on;
     listen {self.address}:{self.port} quic reuseport rcvbuf=4m sndbuf=4m; quic_gso on;
     add_header Alt-Svc 'h3=":{self.port}"; ma=86400';
     access_log {at}/access.log timed buffer=64k flush=1s;
     proxy_cache main; proxy_cache_key $host$uri?$clean_args:$encoding; proxy_ignore_headers Vary;
+    proxy_cache_valid 200 {self.page_ttl_s}s;
     {self.directives}
-    proxy_cache_bypass $is_logged_in; proxy_no_cache $is_logged_in;
+    proxy_cache_bypass $is_bypassed; proxy_no_cache $is_bypassed;
     location / {{ if ($is_logged_in) {{ proxy_pass http://origin; }} proxy_pass http://gzip; }}
     location ^~ /wp-content/uploads/ {{
-      proxy_cache_min_uses {self.image_min_uses}; proxy_pass http://origin;
+      proxy_cache_min_uses {image_min_uses}; proxy_pass http://origin;
     }}
-    location ~ ^/({_SHARED_PATHS})/ {{
-      proxy_cache_bypass 0; proxy_no_cache 0; proxy_pass http://gzip;
-    }}
+    location ~ ^/({_SHARED_PATHS})/ {{ proxy_pass http://gzip; }}
     location = /purge {{ allow 127.0.0.1; deny all; proxy_cache_purge main $host$args?:gzip; }}
     {self.render_timer_location("/count")}
   }}"""
@@ -253,6 +283,58 @@ class TunedNginx(Nginx):
     }"""
 
 
+class ExpertNginx(TunedNginx):
+    """The tuned nginx with the settings of an expert, and a limit on the age of a stale page.
+
+    It compresses harder, prefetches sooner and for logged-in users too, and gives those users its
+    cached images. Only a response header can limit the age, so the compressing `server` adds one.
+    """
+
+    shared_paths = f"{_SHARED_PATHS}|wp-content/uploads"
+    rule_condition = ""
+    directives = TunedNginx.directives.replace(" updating;", ";").replace("moderate", "eager")
+    stale_s = 0
+
+    def sites(self) -> str:
+        """Return the configuration."""
+        stale_s = self.stale_s // self.time_scale
+        self.compressor_directives = "gzip_comp_level 9; add_header Cache-Control $lifetime;"
+        lifetime = f"max-age={self.page_ttl_s}, stale-while-revalidate={stale_s}"
+        return f'map $upstream_http_cache_control $lifetime {{ "" "{lifetime}"; }}{super().sites()}'
+
+
+def _make_expert_pair(
+    outdated_max: str, stale: str, stale_s_max: int
+) -> tuple[type[Cache], type[Cache]]:
+    """Return a node and an nginx with the expert's settings, for one point of each curve."""
+
+    class OneNginx(ExpertNginx):
+        name = f"nginx-stale-{stale.replace(' ', '-')}"
+        title = f"nginx, stale for {stale}"
+        setting = stale
+        stale_s = stale_s_max
+
+    class OneNode(NeuroCache):
+        name = f"neurocache-outdated-{outdated_max.removeprefix('1/')}"
+        title = f"NeuroCache, outdated_max {outdated_max}"
+        setting = outdated_max
+        reference = OneNginx.name
+        # A node has no setting for the compression level or the eagerness.
+        rules = NeuroCache.rules.replace('"1/1000"', f'"{outdated_max}"').replace(
+            '"/wp-content/themes/*",', '"/wp-content/themes/*", "/wp-content/uploads/*",'
+        )
+
+    return OneNode, OneNginx
+
+
+EXPERT_PAIRS: Final = (
+    _make_expert_pair("off", "10 min", 600),
+    _make_expert_pair("1/1000", "40 min", 2_400),
+    _make_expert_pair("1/300", "2 h", 7_200),
+    _make_expert_pair("1/100", "30 days", 30 * 86_400),
+)
+
+
 class Varnish(Cache, peers.VarnishWithHitch):
     """Varnish with malloc storage, behind its TLS terminator Hitch, and varnishncsa for the log."""
 
@@ -276,6 +358,7 @@ sub vcl_recv {{
 }}
 sub vcl_backend_response {{
   if (beresp.http.Content-Type ~ "^text/") {{ set beresp.do_gzip = true; }}
+  if (!beresp.http.Cache-Control) {{ set beresp.ttl = {self.page_ttl_s}s; }}
 }}
 """
 
@@ -297,4 +380,4 @@ CACHES: Final[dict[str, type[Cache]]] = {
         NeuroCacheWithFormulas,
         PreviousNeuroCache,
     )
-}
+} | {kind.name: kind for pair in EXPERT_PAIRS for kind in pair}

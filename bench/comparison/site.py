@@ -21,10 +21,13 @@ CLIENT_COUNT: Final = 20_000
 TIME_SCALE: Final = 30
 """TTLs, think times and changes run this much faster than real time. Latencies do not."""
 MINUTE_S: Final = 60 / TIME_SCALE
+DAY_S: Final = 86_400 / TIME_SCALE
 PAGE_TTL_S: Final = 600 // TIME_SCALE
 PURGE_INTERVAL_S: Final = 30 / TIME_SCALE
 CHANGE_INTERVALS_S: Final = tuple(hours * 3_600 / TIME_SCALE for hours in (6, 720, 720, 720))
 """Mean time between a page's changes without a purge, by its number modulo 4."""
+CHANGE_MEDIAN_S, CHANGE_SIGMA = 3 * DAY_S, 2
+"""The log-normal distribution of that time, as an alternative to two kinds of pages."""
 THINK_SCALE_S, THINK_SHAPE, THINK_S_MAX = 30 / TIME_SCALE, 0.8, 600 / TIME_SCALE
 PAGE_LATENCY_S, FILE_LATENCY_S = 0.3, 0.03
 PAGE_SIGMA, REQUEST_SIGMA = 0.45, 0.3
@@ -33,6 +36,8 @@ CHROMIUM_SHARE: Final = 0.7
 HTTP3_SHARE: Final = 0.5
 VISIT_COUNT: Final = 100_000
 """About 2 million requests, so that no visit is repeated in a published run."""
+REQUESTS_PER_VISIT: Final = 20
+"""A lower bound on the mean."""
 PAGES_PER_VISIT: Final = 3
 RETURNING_SHARE: Final = 0.5
 LOGGED_IN_SHARE: Final = 0.05
@@ -59,6 +64,14 @@ _WORDS: Final = (
 def pick_page(rng: random.Random) -> int:
     """Return a page number, with a Zipf distribution of exponent 1."""
     return int(PAGE_COUNT ** rng.random()) - 1
+
+
+def list_change_rates(*, is_log_normal: bool) -> list[float]:
+    """Return each page's changes without a purge, per second."""
+    rng = random.Random(4)
+    if is_log_normal:
+        return [rng.lognormvariate(0, CHANGE_SIGMA) / CHANGE_MEDIAN_S for _ in range(PAGE_COUNT)]
+    return [1 / CHANGE_INTERVALS_S[page % len(CHANGE_INTERVALS_S)] for page in range(PAGE_COUNT)]
 
 
 def _make_markup(rng: random.Random) -> bytes:
@@ -150,6 +163,7 @@ class Site:
     def plan_visits(self, count: int) -> Iterator[str]:
         """Yield the lines of a plan. load/load.h describes the format."""
         rng, list_images = random.Random(2), functools.cache(self.list_images)
+        hovers = random.Random(5)
         kinds = {"css": "S", "js": "J", "woff2": "F", "jpg": "I"}
         theme = [
             f"{kinds[name.partition('.')[2]]} {size} {THEME}{name}\n"
@@ -172,7 +186,8 @@ class Site:
                 )
                 loaded.update(images)
                 think_s = min(THINK_S_MAX, rng.weibullvariate(THINK_SCALE_S, THINK_SHAPE))
-                yield f"T {round(1_000 * think_s)} \n"
+                (hovered,) = hovers.choices(self._links[page], _CLICK_WEIGHTS)
+                yield f"T {round(1_000 * think_s)} /{self.slugs[hovered]}/\n"
                 if rng.random() < 1 / PAGES_PER_VISIT:
                     break
                 (page,) = rng.choices(self._links[page], _CLICK_WEIGHTS)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import math
 import os
 import struct
 import subprocess
@@ -17,7 +18,7 @@ import pytest
 from bench import results
 from bench.comparison import measure, origin, report, run
 from bench.comparison.servers import CACHES, NeuroCache, NeuroCacheWithFormulas, Nginx
-from bench.comparison.site import Site
+from bench.comparison.site import DAY_S, Site, list_change_rates
 from bench.cpu_time import cpu_time_us
 from neuro.config.sites.recipes import RECIPES
 
@@ -159,6 +160,22 @@ async def test_origin_reveals_the_version_of_a_minute_ago(
     assert (delay_s, struct.unpack_from("4I", file.read_bytes())) == (2, (0, 0, 1, 1))
 
 
+@pytest.mark.parametrize("ttl_s", [0, 20])
+def test_origin_states_a_ttl_for_pages_only_if_it_has_one(tmp_path: Path, ttl_s: int) -> None:
+    server, site = origin.Origin(tmp_path / "versions", 0, ttl_s), Site()
+    page, _ = server._make_response("", f"/{site.slugs[1]}/", 0)
+    image, _ = server._make_response("", next(iter(site.list_images(1))), 0)
+    assert (b"max-age=20\r" in page, b"ETag" in page) == (bool(ttl_s), bool(ttl_s))
+    assert b"max-age=86400\r" in image
+
+
+def test_log_normal_change_rates_have_the_stated_median_and_spread() -> None:
+    intervals_s = sorted(1 / rate for rate in list_change_rates(is_log_normal=True))
+    median_s, one_sigma_s = intervals_s[50_000], intervals_s[84_134]
+    assert median_s == pytest.approx(3 * DAY_S, rel=0.05)
+    assert math.log(one_sigma_s / median_s) == pytest.approx(2, rel=0.05)
+
+
 @pytest.mark.slow
 def test_cpu_time_includes_running_and_exited_children() -> None:
     script = "import time\nwhile time.process_time() < 0.2: pass\nprint(flush=True)\ninput()"
@@ -229,7 +246,7 @@ def test_all_servers_respond_correctly_and_faulty_ones_are_detected(
     ):
         monkeypatch.setitem(CACHES, kind.name, kind)
     runs: dict[str, Any] = {}
-    measured = CACHES.keys() - {"broken", "mislabeled", "neurocache-previous"}
+    measured = set(run.parse([]).servers) - {"broken", "mislabeled"}
     # A busy host needs a longer run, until each server has had enough visits to be judged.
     for seconds in (2, 8, 32):
         file = tmp_path / f"runs-{seconds}"

@@ -2,9 +2,10 @@
  * One visit: click, load the page, load its subresources together, read, hover, and click again.
  *
  * Chromium also requests the speculation rules of each page that it displays. It prefetches the
- * "immediate" URLs at once, and a "moderate" one on hover. A click uses the prefetch of its URL,
- * waits for it if it is in progress, and discards the others. After a failed prefetch, the page is
- * requested as usual. Source: HTML Standard section 7.6 (speculative loading).
+ * "immediate" URLs at once, and a "moderate" one on hover. An "eager" rule reacts sooner, and so also
+ * prefetches a link that the pointer only crosses. A click uses the prefetch of its URL, waits for it
+ * if it is in progress, and discards the others. After a failed prefetch, the page is requested as
+ * usual. Source: HTML Standard section 7.6 (speculative loading).
  *
  * Every browser requests the image preloads in a page's Link headers, and follows their redirects.
  * It does not use those images, so they only add to the server's costs.
@@ -13,8 +14,8 @@
 
 enum { TIMEOUT_S = 30, ERRORS_SHOWN = 5, STATUS_DECLINED = 300, STATUS_REDIRECT = 307 };
 enum { PRELOADS_MAX = 2 };
-/* The pointer is on a link for 300 ms before the click, and Chromium reacts after 200 ms. */
-static const double HOVER_LEAD_S = 0.1;
+/* The pointer is on a link for 300 ms before the click. Chromium reacts after 200 ms or 10 ms. */
+static const double MODERATE_LEAD_S = 0.1, EAGER_LEAD_S = 0.29;
 
 #define COOKIES "_ga=GA1.1.1408224716.1766740000; _fbp=fb.1.1766740000123.482915736"
 #define LOGIN "; wordpress_logged_in_5c01=editor%7C1766912800%7Ck2m9x7q1w8e5r3t6y4u0"
@@ -98,6 +99,7 @@ static void submit(visitor *self, request *stream) {
 
 /* The file with a rule for all links, which returning visitors have in their cache. */
 static char site_rule_path[PATH_BYTES];
+static bool is_site_rule_eager;
 
 static request *find_prefetch(visitor *self, const char *path) {
     request *each;
@@ -119,6 +121,7 @@ static void follow_rules(visitor *self, char *json) {
     static const char start[] = "\"urls\":[";
     const line *next_page = self->next + (self->next->kind == 'T');
     self->has_site_rule = strstr(json, "\"where\":");
+    if (self->has_site_rule) is_site_rule_eager = strstr(json, "\"eager\"");
     for (char *urls; (urls = strstr(json, start));) {
         char eagerness[16];
         json = strchr(urls, ']');
@@ -140,7 +143,9 @@ static void begin_reading(visitor *self) {
     record_view(time_s - self->clicked_s);
     views_in_progress--;
     self->state = READING;
-    self->state_ends_s = time_s + self->next++->number / 1e3 - HOVER_LEAD_S;
+    self->hover_lead_s = is_site_rule_eager ? EAGER_LEAD_S : MODERATE_LEAD_S;
+    self->crossed_path = self->next->text;
+    self->state_ends_s = time_s + self->next++->number / 1e3 - self->hover_lead_s;
 }
 
 static void display(visitor *self, const request *page) {
@@ -161,6 +166,12 @@ static void display(visitor *self, const request *page) {
     totals.round_trips += self->pending_subresources > 0;
     self->state = LOADING_SUBRESOURCES;
     if (!self->pending_subresources) begin_reading(self);
+}
+
+static void hover(visitor *self) {
+    if (self->next->kind != 'P') return;
+    if (self->has_hover_rule || self->has_site_rule) prefetch(self, self->next->text);
+    if (self->has_site_rule && is_site_rule_eager) prefetch(self, self->crossed_path);
 }
 
 static void request_page(visitor *self) {
@@ -286,10 +297,9 @@ bool advance_visit(visitor *self, bool is_readable) {
     if (self->state_ends_s <= time_s) {
         switch (self->state) {
         case READING:
-            if (self->has_hover_rule || (self->has_site_rule && self->next->kind == 'P'))
-                prefetch(self, self->next->text);
+            hover(self);
             self->state = self->next->kind == 'P' ? HOVERING : LEAVING;
-            self->state_ends_s += HOVER_LEAD_S;
+            self->state_ends_s += self->hover_lead_s;
             break;
         case HOVERING: click(self, time_s); break;
         case LEAVING: return false;

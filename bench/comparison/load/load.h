@@ -27,7 +27,7 @@ enum { PATH_BYTES = 80, RULES_BYTES = 4096, HEADERS_MAX = 16, WINDOW_BYTES = 12 
  * V starts a visit of client NUMBER, on a new connection from that client's own address. TEXT has
  * "r" to resume a TLS session, "l" for a login, "c" for Chromium and "3" for HTTP/3. P is a view of
  * page NUMBER. The subresources after it (see `kinds` in browser.c) have NUMBER bytes. T ends the
- * view with a think time of NUMBER ms.
+ * view with a think time of NUMBER ms. Its TEXT is a link that the pointer crosses before the click.
  */
 typedef struct {
     unsigned char kind;
@@ -68,7 +68,8 @@ struct visitor {
     bool has_hover_rule; /* Whether a rule prefetches the next page on hover. */
     bool has_site_rule;  /* Whether the browser has cached a hover rule for all links of the site. */
 
-    double clicked_s;
+    const char *crossed_path;
+    double hover_lead_s, clicked_s;
     double state_ends_s, transport_due_s; /* The two deadlines; may be infinite. */
     double timer_s;                       /* The earliest timer that main.c has set for them. */
 };

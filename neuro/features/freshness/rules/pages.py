@@ -23,6 +23,7 @@ from neuro.engine.checked_pages import HASH_BYTES, encode_page, to_ms
 from neuro.features.freshness.rules.cutoffs import Cutoffs
 from neuro.features.freshness.sending.budget import COST_S_MIN
 from neuro.features.freshness.sending.queue import Reason
+from neuro.util.scaled_clock import to_real_s
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterator, Mapping
@@ -50,7 +51,7 @@ FIRST_CLIENTS_MAX: Final = 2_000
 requested them. Once a different client requests such a page, it is checked for changes in the
 background.
 """
-CHECK_INTERVAL_S_MIN: Final = 600.0
+CHECK_INTERVAL_S_MIN: Final = to_real_s(600)
 """The least time between two routine background checks of a page, which are those that are sent
 although nothing suggests an edit.
 """

@@ -20,7 +20,9 @@ from dataclasses import dataclass
 from math import exp
 from typing import Final
 
-SAVED_S: Final = 86_400
+from neuro.util.scaled_clock import to_real_s
+
+SAVED_S: Final = to_real_s(86_400)
 """A site's budget of origin time for background requests can accumulate its steady refill for this
 long, which is one day.
 """

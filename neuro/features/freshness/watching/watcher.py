@@ -51,7 +51,7 @@ from neuro.features.freshness.watching.checker import describe_exchange
 from neuro.features.freshness.watching.histories import SiteHistory, merge_changes
 from neuro.features.freshness.watching.saved_sites import SavedSite
 from neuro.util.key_parts import split_key
-from neuro.util.scaled_clock import get_time_scale
+from neuro.util.scaled_clock import get_time_scale, to_traffic_s
 from neuro.util.tasks import Changes, keep_running, run_in_slices
 from neuro.util.token_bucket import TokenBucket
 
@@ -192,7 +192,7 @@ class SiteWatcher:
         """
         budget = self.queue.budget
         budget.refill(monotonic())
-        budget.set_share(site.rules.config.checks.origin_percent / 100)
+        budget.set_share(to_traffic_s(site.rules.config.checks.origin_percent / 100))
         budget.level_s = saved.fill * budget.capacity_s
         self._start_plan()
         self.plan.pages.restore(saved.demand, monotonic())
