@@ -66,8 +66,12 @@ def cached_responses(difference: Difference, exchange: Exchange) -> bool:
         case ("method", _, "HEAD", "GET"):
             return True
         case ("request header", "cache-control", direct, str(proxied)):
-            members = [*filter(None, [direct]), "neurocache-refresh"]
-            return "shield" in exchange.site.table and proxied == ", ".join(map(str, members))
+            # The directive has its own line, and origins join lines with or without a space.
+            lines = [*map(str, filter(None, [direct])), "neurocache-refresh"]
+            return "shield" in exchange.site.table and proxied in (
+                ", ".join(lines),
+                ",".join(lines),
+            )
         case ("request header", name, *_):
             return name in _CACHE_CONDITIONS
         case ("interim responses", _, list(direct), proxied):
