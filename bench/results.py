@@ -311,11 +311,11 @@ def render_line_chart(title: str, x_title: str, curves: Mapping[str, Mapping[int
     """
     xs = sorted({x for curve in curves.values() for x in curve})
     y_max = _GRID_STEP * ceil(max(max(curve.values()) for curve in curves.values()) / _GRID_STEP)
-    places = {x: _place_x(log(x / xs[0], xs[-1] / xs[0])) for x in xs}
-    x_ticks = {place: f"{x:,}" for x, place in places.items()}
+    lefts = {x: _place_x(log(x / xs[0], xs[-1] / xs[0])) for x in xs}
+    x_ticks = {left: f"{x:,}" for x, left in lefts.items()}
     y_ticks = {_place_y(y / y_max): str(y) for y in range(0, y_max + 1, _GRID_STEP)}
     lines = {
-        label: [(places[x], _place_y(y / y_max)) for x, y in sorted(curve.items())]
+        label: [(lefts[x], _place_y(y / y_max)) for x, y in sorted(curve.items())]
         for label, curve in curves.items()
     }
     return _render_plot(title, x_title, (x_ticks, y_ticks), lines)

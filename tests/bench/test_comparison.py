@@ -160,6 +160,7 @@ async def test_origin_reveals_the_version_of_a_minute_ago(
     assert (delay_s, struct.unpack_from("4I", file.read_bytes())) == (2, (0, 0, 1, 1))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("ttl_s", [0, 20])
 def test_origin_states_a_ttl_for_pages_only_if_it_has_one(tmp_path: Path, ttl_s: int) -> None:
     server, site = origin.Origin(tmp_path / "versions", 0, ttl_s), Site()

@@ -22,7 +22,7 @@ from neuro.util.scaled_clock import to_real_s
 KINDS: Final = ("page", "code", "media", "data")
 """Content kinds: HTML; styles, scripts and fonts; images, audio and video; the rest."""
 PAGE, CODE, MEDIA, DATA = range(len(KINDS))
-PAGE_AGE_S_MAX: Final = to_real_s(10 * 3_600)
+PAGE_AGE_S_MAX: Final = round(to_real_s(10 * 3_600))
 """Age from which a page is not served stale. WordPress form tokens can expire after 12 hours."""
 RECORDS_MAX: Final = 32_768
 """Objects with counts, per node (about 2 MB). Kinds and patterns have a table of this size too."""
