@@ -24,7 +24,7 @@ import threading
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 
-from neuro.util import deadlines
+from neuro.util import deadlines, scaled_clock
 from neuro.util.linux_process import Prctl, prctl
 
 _MESSAGE_BYTES_MAX = 1 << 18
@@ -37,7 +37,16 @@ _PRELOADED = (
     "neuro.server.supervisor.supervisor",
     "neuro.server.supervisor.template",
 )
-_STARTUP_PREFIXES = ("LD_", "PYTHON", "LC_", "LANG", "TZ", "MALLOC_", "GLIBC_")
+_STARTUP_PREFIXES = (
+    "LD_",
+    "PYTHON",
+    "LC_",
+    "LANG",
+    "TZ",
+    "MALLOC_",
+    "GLIBC_",
+    scaled_clock.VARIABLE,
+)
 """Environment variables that take effect only when a process is executed."""
 _lock = threading.Lock()
 
