@@ -66,7 +66,7 @@ def cached_responses(difference: Difference, exchange: Exchange) -> bool:
         case ("method", _, "HEAD", "GET"):
             return True
         case ("request header", "cache-control", direct, str(proxied)):
-            # The directive has its own line, and origins join lines with or without a space.
+            # The directive is a second header, which origins append with or without a space.
             lines = [*map(str, filter(None, [direct])), "neurocache-refresh"]
             return "shield" in exchange.site.table and proxied in (
                 ", ".join(lines),
