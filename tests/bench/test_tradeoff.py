@@ -12,7 +12,7 @@ from bench import results
 from bench.comparison import run, tradeoff
 from bench.comparison.servers import EXPERT_PAIRS
 from bench.comparison.site import DAY_S, REQUESTS_PER_VISIT, Site
-from tests.bench.test_comparison import NGINX
+from tests.bench.sample_run import NGINX
 
 
 def save_runs(file, pairs, cpu_us=50_000_000):
