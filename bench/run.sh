@@ -20,7 +20,7 @@ comparison) # compare waiting time and costs with nginx and Varnish, with and wi
     make --no-print-directory program
     $python -m bench.comparison.run --program dist/neurocache ${BENCH_ARGS:-}
     ;;
-tradeoff) # chart waiting time against outdated views, for four settings of a node and of nginx (40 minutes); "--case whole-site" takes 8 hours
+tradeoff) # chart waiting time against outdated views, for four settings of a node and of nginx (95 minutes); "--case whole-site" takes 8 hours
     make --no-print-directory program
     $python -m bench.comparison.tradeoff --program dist/neurocache ${BENCH_ARGS:-}
     ;;

@@ -58,13 +58,8 @@ def parse(arguments: list[str] | None) -> argparse.Namespace:
     add("--protocol", choices=("h2", "h3"), help="use it for all visits, to profile a server")
     add("--purges-per-s", type=float, help="another purge rate; the results are only printed")
     add("--cache-mib", type=int, default=256)
-    add(
-        "--whole-site-days",
-        type=float,
-        default=0,
-        help="warm up a cache that holds the whole site for this long, in the site's time; "
-        "change rates are then log-normal",
-    )
+    add("--warm-up-days", type=float, default=0, help="site time that replaces the fill")
+    add("--whole-site", action="store_true", help="nothing is evicted; log-normal change rates")
     add("--visits", type=int, default=VISIT_COUNT, help="visits until the traffic repeats")
     add("--program", type=os.path.abspath, help="another build of neurocache")
     add("--directory", type=os.path.abspath, default="/var/tmp", help="for the caches and logs")
@@ -82,8 +77,8 @@ def parse(arguments: list[str] | None) -> argparse.Namespace:
         parser.error(f"--write needs --seconds {report.LONG_S_MIN} or more for {report.OURS}")
     if options.write and not set(options.rates) <= set(RATES):
         parser.error(f"--write needs --rates from {RATES}, for which the page has sections")
-    if options.write and options.whole_site_days:
-        parser.error("--write excludes --whole-site-days; use bench.comparison.tradeoff")
+    if options.write and (options.whole_site or options.warm_up_days):
+        parser.error("--write excludes --whole-site and --warm-up-days")
     round_s = options.seconds / options.rounds
     if options.write and round_s < RUN_S_MIN:
         parser.error(f"--write needs rounds of at least {RUN_S_MIN} s, but one has {round_s:.1f} s")
@@ -101,7 +96,7 @@ def list_pairs(options: argparse.Namespace) -> list[tuple[str, str]]:
 def _make_origin(folder: Path, options: argparse.Namespace) -> Origin:
     origin = Origin(folder / "origin", 0, max(os.sched_getaffinity(0)))
     origin.page_ttl_s = 0
-    if options.whole_site_days:
+    if options.whole_site:
         origin.changes = "log-normal"
     return origin
 
@@ -110,7 +105,7 @@ def _make_cache(name: str, folder: Path, origin: Origin, options: argparse.Names
     cache = CACHES[name](folder / name, origin.port, options.server_core)
     cache.disk_bytes = options.cache_mib << 20
     cache.time_scale = TIME_SCALE
-    cache.holds_whole_site = bool(options.whole_site_days)
+    cache.holds_whole_site = options.whole_site
     cache.protocols = options.protocol or cache.protocols
     if options.purges_per_s:
         cache.purge_interval_s = 1 / options.purges_per_s
@@ -133,7 +128,7 @@ def _run_pair(
             options.seconds,
             options.rounds,
             fill_requests_per_mib=FILL_REQUESTS_PER_MIB,
-            warm_up_s=options.whole_site_days * DAY_S,
+            warm_up_s=options.warm_up_days * DAY_S,
         )
         return [replace(run, pair=" ".join(pair), is_reference=cache is caches[1]) for run in runs]
 

@@ -20,33 +20,37 @@ from bench.results import PRODUCT, RESULTS_DIRECTORY, render_table, write_point_
 RATE: Final = 400
 """Requests per second. With gzip 9, a pair saturates its core at 1,000."""
 _METRICS: Final = (report.WAIT, report.OUTDATED_VIEWS, report.ORIGIN_TIME, report.CPU)
-_SPARE_REQUESTS: Final = 500_000
-"""The traffic that fills a cache, and that between the rounds."""
+_SPARE_REQUESTS: Final = 100_000
+"""The traffic before, between and after the rounds."""
 
 type Curves = dict[str, dict[str, list[Run]]]
 """The rounds of each point, by the name of the server and by its setting."""
 
 
 class Case(NamedTuple):
-    """A workload. `days` is the warm-up of a cache for the whole site, in the site's time."""
+    """A workload. `days` is the warm-up, in the site's time."""
 
     title: str
     cache_mib: int
-    days: int
+    days: float
     seconds: int
+    is_whole_site: bool = False
 
     def list_arguments(self) -> list[str]:
         """Return the arguments of `bench.comparison.run`, with visits that never repeat."""
         requests = RATE * (self.days * DAY_S + self.seconds) + _SPARE_REQUESTS
-        return [
+        arguments = [
             *(f"--rates={RATE}", f"--seconds={self.seconds}", f"--cache-mib={self.cache_mib}"),
-            *(f"--whole-site-days={self.days}", f"--visits={requests / REQUESTS_PER_VISIT:.0f}"),
+            *(f"--warm-up-days={self.days}", f"--visits={requests / REQUESTS_PER_VISIT:.0f}"),
         ]
+        return [*arguments, "--whole-site"] if self.is_whole_site else arguments
 
 
 CASES: Final = {
-    "busy": Case("Busy site", cache_mib=256, days=0, seconds=360),
-    "whole-site": Case("Whole site on disk, third day", cache_mib=16_384, days=2, seconds=720),
+    "busy": Case("Busy site", cache_mib=256, days=0.35, seconds=360),
+    "whole-site": Case(
+        "Whole site on disk, third day", cache_mib=16_384, days=2, seconds=720, is_whole_site=True
+    ),
 }
 
 
@@ -76,7 +80,7 @@ def _describe(metric: report.Metric, rounds: list[Run]) -> str:
     )
 
 
-def list_obstacles(runs: Sequence[Run]) -> Iterator[str]:
+def list_obstacles(runs: Sequence[Run], case: Case) -> Iterator[str]:
     """Describe why the runs cannot be published."""
     pairs = report.list_pairs(runs)
     if len(pairs) < len(EXPERT_PAIRS):
@@ -85,6 +89,9 @@ def list_obstacles(runs: Sequence[Run]) -> Iterator[str]:
         busy = sum(report.BUSY.read(report.add_up(side)) for side in (pair.own, pair.reference))
         if busy >= report.BUSY_PERCENT_MIN:
             yield f"{pair.subject}: they use {busy:.0f}% of the core, so visitors wait for the CPU."
+        least_mib = min(map(report.CACHE_SIZE.read, (*pair.own, *pair.reference)))
+        if not case.is_whole_site and case.cache_mib > report.CACHE_SIZE_RATIO_MAX * least_mib:
+            yield f"{pair.subject}: a cache was not full, with {least_mib:.0f} MiB."
 
 
 def write_page(name: str, curves: Curves, date: str) -> None:
@@ -117,12 +124,12 @@ def main(arguments: list[str] | None = None) -> int:
     nodes = [node.name for node, _ in EXPERT_PAIRS]
     results = f"--results={RESULTS_DIRECTORY}/tradeoff-{own.case}.jsonl"
     options = run.parse(["--servers", *nodes, results, *case.list_arguments(), *others])
-    workload = options.rates, options.seconds, options.cache_mib, options.whole_site_days
+    workload = options.rates, options.seconds, options.cache_mib, options.warm_up_days
     if own.write and workload != ([RATE], case.seconds, case.cache_mib, case.days):
         parser.error("--write needs the rate, duration, cache size and warm-up of the case")
     runs, errors = run.collect_runs(options, isolates=arguments is None)
     curves = group_runs(runs)
-    obstacles = [*list_obstacles(runs)]
+    obstacles = [*list_obstacles(runs, case)]
     print(render_results(curves), *errors, *obstacles, sep="\n")
     if errors or (own.write and obstacles):
         return 1

@@ -15,7 +15,7 @@ from bench.comparison.site import DAY_S, REQUESTS_PER_VISIT, Site
 from tests.bench.sample_run import NGINX
 
 
-def save_runs(file, pairs, cpu_us=50_000_000):
+def save_runs(file, pairs, cpu_us=50_000_000, cache_bytes=256 << 20):
     """Save two rounds of each server. Each setting waits 20 ms less than the one before."""
     rounds = [
         replace(NGINX, server=kind.name, pair=pair[0].name, is_reference=kind is pair[1], rate=1)
@@ -27,16 +27,21 @@ def save_runs(file, pairs, cpu_us=50_000_000):
         for index, each in enumerate(rounds)
         for waited_s in (900, 1_100)
     ]
-    lines = (json.dumps(asdict(replace(each, cpu_us=cpu_us))) for each in rounds)
+    lines = (
+        json.dumps(asdict(replace(each, cpu_us=cpu_us, cache_bytes=cache_bytes))) for each in rounds
+    )
     file.write_text("\n".join(lines))
     return ["--write", "--append", "--results", str(file), "--servers"]
 
 
 @pytest.mark.usefixtures("copied_pages")
-def test_chart_needs_all_settings_and_a_core_that_is_not_saturated(tmp_path, monkeypatch):
+def test_chart_needs_all_settings_full_caches_and_a_core_that_is_not_saturated(
+    tmp_path, monkeypatch
+):
     monkeypatch.setattr("resource.setrlimit", Mock())  # Later tests share this process.
     assert tradeoff.main(save_runs(tmp_path / "runs", EXPERT_PAIRS[1:])) == 1
     assert tradeoff.main(save_runs(tmp_path / "runs", EXPERT_PAIRS, cpu_us=80_000_000)) == 1
+    assert tradeoff.main(save_runs(tmp_path / "runs", EXPERT_PAIRS, cache_bytes=200 << 20)) == 1
     assert not (results.PAGES.parent / "pictures/tradeoff-busy.svg").exists()
     assert tradeoff.main(save_runs(tmp_path / "runs", EXPERT_PAIRS)) == 0
     section = results.read_section(run.PAGE, "tradeoff-busy")
@@ -44,7 +49,7 @@ def test_chart_needs_all_settings_and_a_core_that_is_not_saturated(tmp_path, mon
     assert (results.PAGES.parent / "pictures/tradeoff-busy.svg").read_text().count("<circle") == 8
 
 
-@pytest.mark.parametrize("arguments", ["--seconds 100", "--rates 1000", "--whole-site-days 1"])
+@pytest.mark.parametrize("arguments", ["--seconds 100", "--rates 1000", "--warm-up-days 1"])
 def test_another_workload_cannot_be_published(arguments):
     with pytest.raises(SystemExit):
         tradeoff.main(["--case", "whole-site", "--write", *arguments.split()])
@@ -79,7 +84,7 @@ def test_visits_last_for_the_whole_run():
 def test_both_servers_respond_correctly_with_the_expert_s_settings(tmp_path):
     node, nginx = EXPERT_PAIRS[1]
     arguments = f"--case whole-site --servers {node.name} --results {tmp_path}/runs --rounds 1"
-    arguments += " --whole-site-days 0.001 --seconds 3 --cache-mib 64 --visits 1000"
+    arguments += " --warm-up-days 0.001 --seconds 3 --cache-mib 64 --visits 1000"
     assert tradeoff.main(arguments.split()) == 0
     runs = [json.loads(line) for line in (tmp_path / "runs").read_text().splitlines()]
     assert [each["server"] for each in runs] == [node.name, nginx.name]
