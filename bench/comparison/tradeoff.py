@@ -86,7 +86,9 @@ def list_obstacles(runs: Sequence[Run], case: Case) -> Iterator[str]:
     if len(pairs) < len(EXPERT_PAIRS):
         yield "Some pairs have no results: add them with --append."
     for pair in pairs:
-        busy = sum(report.BUSY.read(report.add_up(side)) for side in (pair.own, pair.reference))
+        # Training jobs do not count, because they get only the time that the servers leave.
+        totals = map(report.add_up, (pair.own, pair.reference))
+        busy = sum(total.cpu_us / total.seconds / 1e4 for total in totals)
         if busy >= report.BUSY_PERCENT_MIN:
             yield f"{pair.subject}: they use {busy:.0f}% of the core, so visitors wait for the CPU."
         least_mib = min(map(report.CACHE_SIZE.read, (*pair.own, *pair.reference)))
