@@ -5,6 +5,7 @@ from collections.abc import Container
 from pathlib import Path
 
 from neuro.config import cache_sizing
+from neuro.util import file_status
 from neuro.util.units import format_size_rounded
 
 
@@ -15,6 +16,14 @@ def choose_cache_options(data_dir: Path, given: Container[str]) -> dict[str, int
         given: Paths of the options that the operator has set. A size among them is left alone.
     """
     if "node.cache_size" in given or "node.memory" in given:
+        return {}
+    try:
+        file_status.exists(data_dir / cache_sizing.ARENA_FILE_NAME)
+    except OSError as error:  # There may be a cache, which a chosen size would shrink.
+        print(
+            f"warning: no cache size chosen: cannot read {data_dir}: {error.strerror}",
+            file=sys.stderr,
+        )
         return {}
     if existing_bytes := cache_sizing.read_existing_size_bytes(data_dir):
         size = format_size_rounded(existing_bytes)

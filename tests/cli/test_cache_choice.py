@@ -1,5 +1,6 @@
 """`config init`, `up` and `join` size a new cache from the free disk space."""
 
+import errno
 import shutil
 import tomllib
 from pathlib import Path
@@ -71,6 +72,23 @@ def test_existing_cache_keeps_its_size(capsys, tmp_path):
     node = init(f"--data={tmp_path}/data")
     assert (node.cache_size_bytes, node.memory_bytes) == (300 * MIB, None)
     assert "keeps its size of 300" in capsys.readouterr().err
+
+
+def test_cache_that_the_user_cannot_see_is_not_resized(capsys, tmp_path, monkeypatch):
+    make_cache(tmp_path / "data", 100 * GIB)
+    stat = Path.stat
+
+    def deny_cache(path, **options):
+        if path.name == "arena":
+            raise PermissionError(errno.EACCES, "Permission denied")
+        return stat(path, **options)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(Path, "stat", deny_cache)
+        assert main(["config", "init", f"--data={tmp_path}/data"]) == 0
+    config = load_config({}, {}, config_file=Path("neurocache.toml")).config
+    assert config.node.cache_size_bytes == 100 * GIB
+    assert "Permission denied" in capsys.readouterr().err
 
 
 @pytest.mark.parametrize("flag", ["--cache-size", "--memory"])
