@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Final
 
 from bench import peers, servers
 from bench.comparison.programs import DEBIAN_ROOT, locate_debian_program
-from bench.comparison.site import HOST, PAGE_TTL_S, PURGE_INTERVAL_S
+from bench.comparison.site import HOST, PAGE_TTL_S, PURGE_INTERVAL_S, RECIPE_TTL_S
 from bench.results import ROOT
 from bench.servers import Node, write_certificate
 from neuro.config.sites.recipes import RECIPES
@@ -26,7 +26,6 @@ if TYPE_CHECKING:
 
 _SHARED_PATHS: Final = "wp-includes|wp-content/themes"
 _PURGE_MODULE: Final = DEBIAN_ROOT / "usr/lib/nginx/modules/ngx_http_cache_purge_module.so"
-_RECIPE_TTL_S: Final = 600
 _TRACKING: Final = "(utm_[a-z]+|gclid|fbclid)=[^&]*&?"
 
 
@@ -77,7 +76,7 @@ class Cache(servers.Server):
     @property
     def page_ttl_s(self) -> int:
         """The recipe's TTL for a page that has none from the origin."""
-        return _RECIPE_TTL_S // self.time_scale
+        return RECIPE_TTL_S // self.time_scale
 
     def purge(self, send: Callable[..., object], path: str) -> None:
         """Purge a URL by calling `send` with a method and a path."""

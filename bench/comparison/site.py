@@ -22,7 +22,8 @@ TIME_SCALE: Final = 30
 """TTLs, think times and changes run this much faster than real time. Latencies do not."""
 MINUTE_S: Final = 60 / TIME_SCALE
 DAY_S: Final = 86_400 / TIME_SCALE
-PAGE_TTL_S: Final = 600 // TIME_SCALE
+RECIPE_TTL_S: Final = 600
+PAGE_TTL_S: Final = RECIPE_TTL_S // TIME_SCALE
 PURGE_INTERVAL_S: Final = 30 / TIME_SCALE
 CHANGE_INTERVALS_S: Final = tuple(hours * 3_600 / TIME_SCALE for hours in (6, 720, 720, 720))
 """Mean time between a page's changes without a purge, by its number modulo 4."""

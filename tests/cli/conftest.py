@@ -6,7 +6,10 @@ from collections.abc import Iterator
 
 import pytest
 
+from tests.cli.hosts import new_host
 from tests.cli.store_terminal import RunningCluster, Terminal
+
+__all__ = ["new_host"]  # A fixture.
 
 
 @pytest.fixture

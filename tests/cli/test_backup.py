@@ -19,7 +19,7 @@ from neuro.cli.main import main
 from neuro.cluster.lifecycle.backup import read_backup
 from neuro.kvstore.log.snapshot_format import encode_snapshot
 from neuro.raft import Configuration, SnapshotMeta
-from tests.cli.hosts import HOST, Host, find_tokens, new_host  # noqa: F401  (a fixture)
+from tests.cli.hosts import HOST, Host, find_tokens
 from tests.support.certificate_files import write
 from tests.support.https import resumes
 from tests.support.node_process import ServedNode, request, served, wait_until

@@ -10,7 +10,7 @@ import pytest
 
 from neuro.cli.main import main
 from neuro.config import cache_sizing, load_config
-from tests.cli.hosts import find_tokens, new_host  # noqa: F401
+from tests.cli.hosts import find_tokens
 
 MIB, GIB = 1 << 20, 1 << 30
 
@@ -112,11 +112,7 @@ def test_printed_site_can_be_appended_to_a_file(capsys):
 
 
 @pytest.mark.slow
-def test_each_member_chooses_its_size_and_names_an_unused_cache(
-    machine,
-    tmp_path,
-    new_host,  # noqa: F811
-):
+def test_each_member_chooses_its_size_and_names_an_unused_cache(machine, tmp_path, new_host):
     first, second = new_host(), new_host()
     for host in (first, second):
         at = host.words.index("--cache-size")

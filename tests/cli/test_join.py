@@ -19,13 +19,11 @@ import pytest
 from neuro.cli.setup.install_layout import write_file
 from neuro.cli.setup.service_launcher import let_group_read
 from neuro.util.linux_process import find_worker_pid
-from tests.cli.hosts import HOST, Host, find_tokens, new_host
+from tests.cli.hosts import HOST, Host, find_tokens
 from tests.support.node_process import served, wait_until
 from tests.support.program import SOURCES
 from tests.support.recording_origin import RecordingOrigin, build_response
 from tests.support.stepped_clock import DAY_S, clock, step  # noqa: F401  (a fixture)
-
-__all__ = ["new_host"]  # A fixture.
 
 
 @pytest.mark.slow
