@@ -30,7 +30,6 @@ from tests.support.repository import ROOT
 
 pytestmark = pytest.mark.real_deadlines
 
-# ruff: noqa: F811
 
 GUIDE = ROOT / "docs/guides/cluster/backup-and-recovery.md"
 PASSWORD = "Basic dXNlcjpzZWNyZXQ="  # user:secret
