@@ -384,6 +384,16 @@ def test_change_rate_limits_the_age_only_on_a_site_that_is_too_large(
     assert decide(plan, FRONT, NOW_S + 100) == decision
 
 
+@pytest.mark.parametrize("delay_s", [0.1, 0.9, 5])
+def test_fetch_for_a_client_leaves_the_old_copies_of_other_nodes_outdated(delay_s: float) -> None:
+    """The copies are from the second of the cutoff, and no order removes them."""
+    plan = make_warm_plan(keys := list_keys(3))
+    plan.record_rejection(cutoff_s := NOW_S + 0.9)
+    stored = Fetched(keys[1], Outcome.STORED, ttl_s=TTL_S)
+    plan.record_client_fetch(stored, cutoff_s + delay_s, cutoff_s + delay_s)
+    assert decide(plan, keys[1], cutoff_s + delay_s + 1) == ExpiryDecision.WAIT
+
+
 def test_invented_urls_neither_displace_other_pages_nor_fill_the_queue() -> None:
     keys = list_keys(100)
     plan = make_plan(keys)

@@ -640,9 +640,10 @@ class Pages:
         changed.
         """
         cutoff_s = self.find_cutoff_s(page)
-        if page.fetched_s >= cutoff_s:
+        if cutoff_s <= page.checked_s < cutoff_s + 1:
             # The engine stores fetch times in whole seconds, and treats a fetch in the same second
             # as the cutoff as too early. This copy is known to be current, so move its cutoff back.
+            # That also admits older copies, which only a check has had removed from other nodes.
             cutoff_s -= 1
         record = encode_page(
             (page.record or hash_key(page.key))[:HASH_BYTES],
