@@ -22,6 +22,7 @@ TIME_SCALE: Final = 30
 """TTLs, think times and changes run this much faster than real time. Latencies do not."""
 MINUTE_S: Final = 60 / TIME_SCALE
 DAY_S: Final = 86_400 / TIME_SCALE
+_DIGITS_TO_LETTERS: Final = str.maketrans("0123456789", "abcdefghij")
 RECIPE_TTL_S: Final = 600
 PAGE_TTL_S: Final = RECIPE_TTL_S // TIME_SCALE
 PURGE_INTERVAL_S: Final = 30 / TIME_SCALE
@@ -153,7 +154,9 @@ class Site:
         start = page * 7_919 % (_POOL_BYTES // 2)
         if name:
             return self._noise[start : start + self._get_image_bytes(page, name)]
-        head = f"<!doctype html><html><head><title>{path} {version}</title>{self._head}"
+        # An edit changes a word. A node takes a changing number for a counter, and keeps its TTL.
+        word = str(version).translate(_DIGITS_TO_LETTERS)
+        head = f"<!doctype html><html><head><title>{path} {word}</title>{self._head}"
         lead, *others = self.list_images(page)
         head += f'<img src="{lead}" fetchpriority="high">'
         head += "".join(f'<img src="{image}">' for image in others)
