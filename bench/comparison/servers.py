@@ -319,7 +319,7 @@ def _make_expert_pair(
         setting = outdated_max
         reference = OneNginx.name
         # A node has no setting for the compression level or the eagerness.
-        rules = NeuroCache.rules.replace('"1/1000"', f'"{outdated_max}"').replace(
+        rules = NeuroCache.rules.replace('"1/200"', f'"{outdated_max}"').replace(
             '"/wp-content/themes/*",', '"/wp-content/themes/*", "/wp-content/uploads/*",'
         )
 
@@ -329,7 +329,7 @@ def _make_expert_pair(
 EXPERT_PAIRS: Final = (
     _make_expert_pair("off", "10 min", 600),
     _make_expert_pair("1/1000", "40 min", 2_400),
-    _make_expert_pair("1/300", "2 h", 7_200),
+    _make_expert_pair("1/200", "2 h", 7_200),
     _make_expert_pair("1/100", "30 days", 30 * 86_400),
 )
 

@@ -27,7 +27,7 @@ SITES: Final = ("epa", "nasa", "nasa-august", "semicomplete", "wordpress-2016")
 DAY_S: Final = 86_400
 TTL_S: Final = 600
 RENDER_S: Final = 0.35
-ONE_IN: Final = 1_000
+ONE_IN: Final = 200
 EDIT_WEIGHTS: Final = {
     "save a draft": 6,
     "publish": 2,

@@ -1,8 +1,7 @@
 """Window-by-window simulation of a cache and its origin.
 
 Cost is measured in client waits for an unloaded origin. Each wait is weighted by its duration, each
-origin request by the configured origin cost, and each outdated response by the waits for which the
-baseline policy would risk it (25 with a budget of 1 in 1,000).
+origin request by the configured origin cost, and each outdated response by `OUTDATED_WAITS`.
 """
 
 from __future__ import annotations
@@ -24,6 +23,7 @@ if TYPE_CHECKING:
     from bench.simulation.simulated_cache import Changes
 
 WINDOW: Final = 250
+OUTDATED_WAITS: Final = 25
 _WINDOW_S_MIN: Final = 6.0
 INTERVALS: Final = 5
 INTERVAL_REQUESTS: Final = WINDOW // INTERVALS
@@ -134,7 +134,7 @@ class Simulation:
         fetches = cache.counters.fetches - before.fetches
         outdated = cache.counters.outdated - before.outdated
         work = cache.admission.floor * fetches
-        cost = (waited + work + outdated / cache.budget.risk_max) / WINDOW
+        cost = (waited + work + OUTDATED_WAITS * outdated) / WINDOW
         return Window(
             max(_WINDOW_S_MIN, passed_s),
             cost,

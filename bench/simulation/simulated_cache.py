@@ -12,13 +12,14 @@ from dataclasses import dataclass
 from math import inf
 from typing import TYPE_CHECKING, Final
 
+from bench.simulation.simulated_budget import SimulatedBudget
 from bench.simulation.simulated_origin import BASELINE_LATENCY_S, SimulatedOrigin
+from neuro.abi.records import Charges
 from neuro.engine.cache.change_rates import PAGE, ChangeRates
 from neuro.features.freshness.sending.budget import OriginBudget
 from neuro.features.learning.actions.admission import Admission, MovingMean, Outcomes
 from neuro.features.learning.actions.expiry import ExpiryPolicy
 from neuro.features.learning.actions.request_history import ObjectState
-from neuro.features.learning.stale.budget import StalenessBudget, StalenessState
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -41,6 +42,9 @@ class CacheCounters:
     """Cumulative request, wait and origin fetch counts of a simulated cache."""
 
     requests: int = 0
+    pages: int = 0
+    files: int = 0
+    """The requests that refill the staleness budgets: anonymous ones for pages, and all others."""
     waits: int = 0
     fetches: int = 0
     """Origin requests, including background requests."""
@@ -76,6 +80,7 @@ class Fetch:
     number: int
     is_background: bool = False
     served_stale: int = 0
+    served_checked: int = 0
     waited: int = 0
     due: DueRefresh | None = None
     record: PrefetchRecord | None = None
@@ -97,8 +102,7 @@ class SimulatedCache:
         self.rates = ChangeRates()
         self.origin_budget = OriginBudget(0, 0)
         self.admission = Admission(lambda _: self.origin_budget)
-        self.staleness = StalenessState(self.rates)
-        self.budget = StalenessBudget(self.staleness)
+        self.budget = SimulatedBudget(self.rates)
         self.refresh_ahead = ExpiryPolicy(self, self.admission, is_covered=self._is_covered)
         self.predicted = Outcomes()
         self._objects, self._lifetimes_s, self._changes = objects, lifetimes_s, changes
@@ -107,7 +111,7 @@ class SimulatedCache:
         self._fetches: dict[int, Fetch] = {}
         self._completions: list[tuple[float, int]] = []
         self._changed_share = MovingMean(1.0)
-        self._sent_bytes = self._handle_count = 0
+        self._sent_bytes = self._handle_count = self._page_count = self._file_count = 0
         self._wake_s = inf
 
     def handle_request(self, request: Request) -> None:
@@ -133,6 +137,8 @@ class SimulatedCache:
             self.counters.crawls += 1
             self.counters.crawl_waits += has_waited
         self.counters.requests += 1
+        self.counters.pages += self._objects[number].kind == PAGE and not request.has_session_cookie
+        self.counters.files += self._objects[number].kind != PAGE
         self.counters.waits += has_waited
         self.counters.sent_bytes += size_bytes
         if self.counters.requests % TICK_REQUESTS == 0:
@@ -188,14 +194,9 @@ class SimulatedCache:
         """Whether a revalidation finds a difference."""
         return self._has_changed(stored, now_s)
 
-    def _train(self, old: Stored, fetch: Fetch, now_s: float, *, is_changed: bool) -> None:
-        self.budget.learn(
-            old.cached,
-            now_s,
-            is_changed=is_changed,
-            served_stale=fetch.served_stale,
-            waited=min(1, fetch.waited),
-        )
+    def _trains_on(self, _fetch: Fetch) -> bool:
+        """Whether the learned cache duration gets the result of a revalidation."""
+        return True
 
     def _wake(self, now_s: float) -> None:
         """Do the work that is due at `_wake_s`, and set the next time."""
@@ -220,7 +221,10 @@ class SimulatedCache:
 
     def _tick(self, now_s: float) -> None:
         """Refill the budgets."""
-        self.budget.record_requests(TICK_REQUESTS, now_s)
+        counters = self.counters
+        self.budget.record_responses(counters.pages - self._page_count, now_s, is_page=True)
+        self.budget.record_responses(counters.files - self._file_count, now_s, is_page=False)
+        self._page_count, self._file_count = counters.pages, counters.files
         self.origin_budget.refill(now_s)
         sent_bytes = self.counters.sent_bytes - self._sent_bytes
         self.admission.mean_bytes.add(sent_bytes / TICK_REQUESTS, TICK_REQUESTS)
@@ -234,7 +238,7 @@ class SimulatedCache:
             self.refresh_ahead.track(stored.handle, now_s)
 
     def _may_serve_stale(self, stored: Stored, at_s: float) -> bool:
-        return self.budget.is_active and self.budget.may_serve_stale(stored.cached, at_s)
+        return self.budget.may_serve_stale(stored.cached, at_s, self._get_latency_s(stored.number))
 
     def _is_covered(self, key: bytes) -> bool:
         stored = self._stored[int(key)]
@@ -250,7 +254,7 @@ class SimulatedCache:
         ):
             return False
         (fetch or self._fetch(Fetch(stored.number, is_background=True), now_s)).served_stale += 1
-        self.budget.charge()
+        self.budget.prepay(stored.cached, self._get_latency_s(stored.number))
         self.counters.outdated += self._has_changed(stored, now_s)
         return True
 
@@ -308,8 +312,14 @@ class SimulatedCache:
         is_changed = True
         if (old := self._stored.get(number)) is not None:
             is_changed = self._differs(old, now_s)
-            self._train(old, fetch, now_s, is_changed=is_changed)
-            self.rates.record(old.cached, now_s, is_changed=is_changed)
+            self.budget.settle(
+                old.cached,
+                now_s,
+                self._get_latency_s(number),
+                Charges(fetch.served_stale, fetch.served_checked),
+                is_changed=is_changed,
+                trains=self._trains_on(fetch),
+            )
             if not old.is_tracked:
                 del self._handles[old.handle]
         self._handle_count += 1

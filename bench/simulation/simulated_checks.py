@@ -16,7 +16,6 @@ from zlib import crc32
 
 from bench.simulation.log_clients import is_probably_listed
 from bench.simulation.simulated_cache import Fetch, SimulatedCache
-from neuro.abi.records import ExpiryDecision
 from neuro.config.sites.checks import ChecksConfig
 from neuro.engine.cache.change_rates import PAGE, CachedCopy
 from neuro.features.freshness.comparison.page_comparer import NUMBER_MEMORY_S
@@ -26,7 +25,7 @@ from neuro.features.freshness.rules.plan import PROBE_KEY, SitePlan
 from neuro.features.freshness.sending.queue import Reason, RequestQueue
 from neuro.features.freshness.sending.queue import Request as QueuedRequest
 from neuro.features.freshness.sitemaps.sitemap import SEARCH_INTERVAL_S, Sitemap
-from tests.features.freshness.engine_model import Copy, decide, is_outdated
+from tests.features.freshness.engine_model import CheckedDecision, Copy, decide, is_outdated
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
@@ -129,24 +128,27 @@ class CheckedCache(SimulatedCache):
             return super()._serve_stale(stored, request)
         self._now_s = now_s
         decision = self._decide(stored, now_s)
-        if decision == ExpiryDecision.BUDGET:
+        if decision == CheckedDecision.BUDGET:
             return super()._serve_stale(stored, request)
-        if decision == ExpiryDecision.SERVE and number not in self._fetches:
-            self._fetch(Fetch(number, is_background=True), now_s)
-        return decision == ExpiryDecision.SERVE
+        if decision == CheckedDecision.SERVE:
+            fetch = self._fetches.get(number)
+            (fetch or self._fetch(Fetch(number, is_background=True), now_s)).served_checked += 1
+        return decision == CheckedDecision.SERVE
 
     def _may_serve_stale(self, stored: Stored, at_s: float) -> bool:
-        decision = ExpiryDecision.BUDGET
+        decision = CheckedDecision.BUDGET
         if self._is_page(stored.number):
             decision = self._decide(stored, at_s)
-        if decision == ExpiryDecision.BUDGET:
+        if decision == CheckedDecision.BUDGET:
             return super()._may_serve_stale(stored, at_s)
-        return decision == ExpiryDecision.SERVE
+        return decision == CheckedDecision.SERVE
 
-    def _decide(self, stored: Stored, at_s: float) -> ExpiryDecision:
+    def _decide(self, stored: Stored, at_s: float) -> CheckedDecision:
         key = self._keys[stored.number]
         copy = Copy(key, stored.cached.born_s)
-        return decide(self._list_checked(key), copy, max(at_s, self._now_s))
+        decision = decide(self._list_checked(key), copy, max(at_s, self._now_s))
+        is_unpaid = decision == CheckedDecision.SERVE and not self.budget.may_serve_checked()
+        return CheckedDecision.WAIT if is_unpaid else decision
 
     def _is_fresh(self, stored: Stored, now_s: float) -> bool:
         """Apply the cutoffs too. Only pages are measured, so files keep their TTL."""
@@ -175,11 +177,10 @@ class CheckedCache(SimulatedCache):
                 return True
         return super()._differs(stored, now_s)
 
-    def _train(self, old: Stored, fetch: Fetch, now_s: float, *, is_changed: bool) -> None:
+    def _trains_on(self, fetch: Fetch) -> bool:
         # A node also trains with checks. That takes most of a simulation's time, and the policy
         # decides about no page that is checked.
-        if not fetch.is_check or fetch.served_stale:
-            super()._train(old, fetch, now_s, is_changed=is_changed)
+        return not fetch.is_check or bool(fetch.served_stale)
 
     def _complete(self, fetch: Fetch, now_s: float) -> bool:
         number, old = fetch.number, self._stored.get(fetch.number)

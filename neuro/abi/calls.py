@@ -18,12 +18,13 @@ from neuro.abi.readers import (
     read_status_classes,
     read_suggestion,
     read_trace_parent,
+    read_used_budget,
 )
 from neuro.abi.records import (
     AccessLogSettings,
     BackgroundRequest,
     Bucket,
-    BudgetCandidate,
+    BudgetAccount,
     CachePolicy,
     CacheRequest,
     CauseKey,
@@ -35,7 +36,7 @@ from neuro.abi.records import (
     DryRunResult,
     Evaluated,
     EvaluationOptions,
-    ExpiryDecision,
+    ExpiryAction,
     GeoKind,
     Handling,
     HeaderOptions,
@@ -52,12 +53,14 @@ from neuro.abi.records import (
     Response,
     RuleDecision,
     Selectors,
+    Settlement,
     SiteRequest,
     StatusClasses,
     Suggestion,
     TlsTable,
     TraceParent,
     UrlSecret,
+    UsedBudget,
 )
 from neuro.native import Engine
 
@@ -85,28 +88,6 @@ def collapse_key(request: CacheRequest) -> bytes:
     Calls `collapseKey` in zig/src/rules/origin/request_rules.zig.
     """
     result: bytes = call("collapse_key", request)
-    return result
-
-
-def is_eligible_for_staleness_budget(stored: BudgetCandidate, rules_digest: bytes | str) -> bool:
-    """Whether a cached response is eligible to be served after its TTL under a staleness budget,
-    the site's allowance for stale responses. It must be a complete 200 that had a TTL, is not
-    soft-purged, and was stored under the site rules with the hash `rules_digest`. Its origin must
-    not forbid stale use, for example with `must-revalidate`.
-
-    Calls `coversResponse` in zig/src/fetch/learning/staleness_budget.zig.
-    """
-    result: bool = call("is_eligible_for_staleness_budget", stored, rules_digest)
-    return result
-
-
-def has_origin_ttl(bytes_: bytes | str) -> bool:
-    """Whether the origin has stated the lifetime. One from a `cap` or `force` rule counts too,
-    because it is also a limit and not an estimate.
-
-    Calls `hasOriginTtl` in zig/src/http/caching/metadata.zig.
-    """
-    result: bool = call("has_origin_ttl", bytes_)
     return result
 
 
@@ -995,16 +976,6 @@ def is_outdated(engine: Engine, key: bytes | str) -> bool | None:
     return result
 
 
-def decide_on_expired(engine: Engine, key: bytes | str, at_s: int) -> ExpiryDecision | None:
-    """Return how a client's request for the response with this key would be decided, if it had
-    expired at the Unix time `at_s`.
-
-    Calls `decide_on_expired` in zig/src/interface/engine_functions.zig.
-    """
-    result = call_engine(engine, "decide_on_expired", key, at_s)
-    return None if result is None else ExpiryDecision(result)
-
-
 def count_checked_views(engine: Engine) -> int | None:
     """Return the number of expired responses that were served because checks keep them current.
 
@@ -1021,3 +992,66 @@ def sum_checked_fetch_us(engine: Engine) -> int | None:
     """
     result: int | None = call_engine(engine, "sum_checked_fetch_us")
     return result
+
+
+def decide_on_expired(
+    engine: Engine, authority: bytes | str, key: bytes | str, at_s: int
+) -> ExpiryAction | None:
+    """Return how a client's request for the response with this key would be decided at the Unix
+    time `at_s`. `authority` is that of the key.
+
+    Calls `decide_on_expired` in zig/src/interface/engine_functions.zig.
+    """
+    result = call_engine(engine, "decide_on_expired", authority, key, at_s)
+    return None if result is None else ExpiryAction(result)
+
+
+def refill_staleness_budget(engine: Engine, account: BudgetAccount, count: float) -> None:
+    """Add the tokens for `count` responses to a staleness budget.
+
+    Calls `refill_staleness_budget` in zig/src/interface/engine_functions.zig.
+    """
+    call_engine(engine, "refill_staleness_budget", account, count)
+
+
+def list_staleness_budgets(engine: Engine) -> tuple[UsedBudget, ...] | None:
+    """Return the staleness budgets that have been used.
+
+    Calls `list_staleness_budgets` in zig/src/interface/engine_functions.zig.
+    """
+    result = call_engine(engine, "list_staleness_budgets")
+    return None if result is None else tuple([read_used_budget(item) for item in result])
+
+
+def remove_staleness_budget(engine: Engine, account: BudgetAccount) -> None:
+    """Forget the staleness budget of a rule that no longer exists.
+
+    Calls `remove_staleness_budget` in zig/src/interface/engine_functions.zig.
+    """
+    call_engine(engine, "remove_staleness_budget", account)
+
+
+def settle_revalidation(
+    engine: Engine, settlement: Settlement, handle: int, is_changed: bool
+) -> None:
+    """Apply the result of comparing two versions of a page. `handle` is that of the new one.
+
+    Calls `settle_revalidation` in zig/src/interface/engine_functions.zig.
+    """
+    call_engine(engine, "settle_revalidation", settlement, handle, is_changed)
+
+
+def set_risk_correction(engine: Engine, handle: int, factor: float) -> None:
+    """Set the learned factor for a cached response's risk of a change. Its later copies inherit it.
+
+    Calls `set_risk_correction` in zig/src/interface/engine_functions.zig.
+    """
+    call_engine(engine, "set_risk_correction", handle, factor)
+
+
+def use_risk_corrections(engine: Engine, is_on: bool) -> None:
+    """Set whether the factors of `set_risk_correction` apply.
+
+    Calls `use_risk_corrections` in zig/src/interface/engine_functions.zig.
+    """
+    call_engine(engine, "use_risk_corrections", is_on)

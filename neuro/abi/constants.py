@@ -27,6 +27,7 @@ TAG_BYTES_MAX: Final = 1024
 OWN_COOKIE_PREFIX: Final = b"neurocache_"
 SITE_ROW_COUNT: Final = 16384
 DOWNLOAD_BYTES_MAX: Final = 16777216
+BUDGET_CAPACITY_MIN: Final = 10
 COMPARED_BYTES_MAX: Final = 1048576
 LOCAL_HOSTS: Final = (
     b"localhost",
@@ -195,6 +196,7 @@ class RequestKindFlag:
     HAS_QUERY: Final = 2
     IS_PREFETCHED: Final = 4
     IS_CHECKED: Final = 8
+    HAS_HISTORY: Final = 16
 
 
 class SiteFlag:

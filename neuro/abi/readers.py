@@ -11,7 +11,10 @@ from neuro.abi.records import (
     AdviceSample,
     Algorithm,
     BackgroundResult,
+    BudgetAccount,
+    BudgetState,
     CacheRequest,
+    Charges,
     Digest,
     Directive,
     DirectiveList,
@@ -22,6 +25,8 @@ from neuro.abi.records import (
     DryRunResultRequest,
     Evaluated,
     Exemption,
+    ExpiryAction,
+    ExpiryDecision,
     FetchFailure,
     FetchOutcome,
     FetchReport,
@@ -37,11 +42,13 @@ from neuro.abi.records import (
     Metadata,
     OriginCookie,
     OriginFetch,
+    Outlook,
     PageView,
     PeerFailure,
     PeerResponse,
     Plan,
     PlanAction,
+    Prospects,
     Reason,
     Reply,
     ReplyPart,
@@ -49,6 +56,7 @@ from neuro.abi.records import (
     RuleDecision,
     RuleResponse,
     RulesRequest,
+    Settlement,
     SlotRequest,
     Span,
     SpanDetail,
@@ -56,6 +64,7 @@ from neuro.abi.records import (
     StatusClasses,
     Suggestion,
     TraceParent,
+    UsedBudget,
 )
 
 
@@ -108,6 +117,28 @@ def read_peer_failure(value: Any) -> PeerFailure:
     return PeerFailure._make(value)
 
 
+def read_outlook(value: Any) -> Outlook:
+    return Outlook._make(value)
+
+
+def read_prospects(value: Any) -> Prospects:
+    return Prospects(read_outlook(value[0]), value[1], value[2])
+
+
+def read_budget_account(value: Any) -> BudgetAccount:
+    return BudgetAccount._make(value)
+
+
+def read_charges(value: Any) -> Charges:
+    return Charges._make(value)
+
+
+def read_settlement(value: Any) -> Settlement:
+    return Settlement(
+        read_budget_account(value[0]), read_charges(value[1]), value[2], value[3], value[4]
+    )
+
+
 def read_fetch_report(value: Any) -> FetchReport:
     return FetchReport(
         Finding(value[0]),
@@ -127,8 +158,8 @@ def read_fetch_report(value: Any) -> FetchReport:
         value[14],
         value[15],
         value[16],
-        value[17],
-        value[18],
+        None if value[17] is None else read_prospects(value[17]),
+        None if value[18] is None else read_settlement(value[18]),
     )
 
 
@@ -270,6 +301,10 @@ def read_plan(value: Any) -> Plan:
     return Plan(PlanAction(value[0]), Forward(value[1]), Reason(value[2]), value[3])
 
 
+def read_expiry_decision(value: Any) -> ExpiryDecision:
+    return ExpiryDecision(ExpiryAction(value[0]), value[1])
+
+
 def read_dry_run_lookup(value: Any) -> DryRunLookup:
     return DryRunLookup(
         read_cache_request(value[0]),
@@ -279,7 +314,7 @@ def read_dry_run_lookup(value: Any) -> DryRunLookup:
         read_plan(value[4]),
         value[5],
         value[6],
-        value[7],
+        None if value[7] is None else read_expiry_decision(value[7]),
         value[8],
     )
 
@@ -293,3 +328,11 @@ def read_dry_run_result(value: Any) -> DryRunResult:
         None if value[4] is None else read_dry_run_result_request(value[4]),
         None if value[5] is None else read_dry_run_lookup(value[5]),
     )
+
+
+def read_budget_state(value: Any) -> BudgetState:
+    return BudgetState._make(value)
+
+
+def read_used_budget(value: Any) -> UsedBudget:
+    return UsedBudget(read_budget_account(value[0]), read_budget_state(value[1]))

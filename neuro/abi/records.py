@@ -130,13 +130,6 @@ class IncompleteCause(StrEnum):
     CACHE_GROUPS = "cache-groups"
 
 
-class StalePermission(StrEnum):
-    """`StalePermission` in zig/src/fetch/messages/topics.zig."""
-
-    SPARE = "spare"
-    SCARCE = "scarce"
-
-
 class Finding(StrEnum):
     """`Finding` in zig/src/fetch/messages/topics.zig."""
 
@@ -145,19 +138,57 @@ class Finding(StrEnum):
     CHANGED = "changed"
 
 
+class Outlook(NamedTuple):
+    """`Outlook` in zig/src/shared/staleness/staleness_budget.zig."""
+
+    risk: float
+    risk_max: float
+
+
+class Prospects(NamedTuple):
+    """`Prospects` in zig/src/fetch/messages/topics.zig."""
+
+    outlook: Outlook
+    corrected_risk: float
+    is_decisive: bool
+
+
+class BudgetAccount(NamedTuple):
+    """`Account` in zig/src/shared/staleness/staleness_ledger.zig."""
+
+    scope: int
+    one_in: int
+    is_page: bool
+
+
+class Charges(NamedTuple):
+    """`Charges` in zig/src/shared/staleness/staleness_budget.zig."""
+
+    prepaid: int = 0
+    checked: int = 0
+
+
+class Settlement(NamedTuple):
+    """`Settlement` in zig/src/fetch/messages/topics.zig."""
+
+    account: BudgetAccount
+    charges: Charges
+    history: int
+    age_s: int
+    seed: int
+
+
 class FetchReport(NamedTuple):
     """`FetchReport` in zig/src/fetch/messages/topics.zig."""
 
     finding: Finding
     ended_us: int
     weight: int
-    has_waited: bool
     first_byte_us: int
     handle: int
     is_from_peer: bool
     is_background: bool
     is_check: bool
-    is_covered: bool
     is_purged: bool
     previous_handle: int
     born_s: int
@@ -167,6 +198,8 @@ class FetchReport(NamedTuple):
     content_type: bytes
     header_lines: bytes
     body: bytes
+    prospects: Prospects | None = None
+    settlement: Settlement | None = None
 
 
 class PageView(NamedTuple):
@@ -1000,17 +1033,6 @@ class CacheRequest(NamedTuple):
     has_uncacheable_header: bool = False
 
 
-class BudgetCandidate(NamedTuple):
-    """`Stored` in zig/src/fetch/learning/staleness_budget.zig."""
-
-    status: int
-    flags: int
-    born_s: int
-    expires_s: int
-    header_lines: bytes | str
-    meta: bytes | str
-
-
 class CauseKey(NamedTuple):
     """`Key` in zig/src/access_log/causes.zig."""
 
@@ -1281,12 +1303,23 @@ class OriginRoute(NamedTuple):
     origin_host: bytes | str
 
 
-class OriginTtlBudget(StrEnum):
-    """`OriginTtlBudget` in zig/src/rules/fetch_settings.zig."""
+class StaleLimit(NamedTuple):
+    """`Limit` in zig/src/rules/origin/stale_rules.zig."""
 
-    NONE = "none"
-    SOME_PATHS = "some-paths"
-    ALL_PATHS = "all-paths"
+    scope: int
+    one_in: int
+    is_active: bool
+    extends_origin_ttl: bool
+
+
+class StaleSettings(NamedTuple):
+    """`StaleRules` in zig/src/rules/origin/stale_rules.zig."""
+
+    conditions: Collection[Rule]
+    limits: Collection[StaleLimit | None]
+    extends_all_origin_ttls: bool
+    age_s_max: int
+    prefetch_lead_s: float
 
 
 class FetchSettings(NamedTuple):
@@ -1305,8 +1338,7 @@ class FetchSettings(NamedTuple):
     is_behind_proxies: bool
     has_adaptive_ttl: bool
     has_staleness_budget: bool
-    origin_ttl_budget: OriginTtlBudget
-    stale_reply_ms: int
+    stale_rules: StaleSettings
     has_checks: bool
     fills_max: int
     background_slots: int
@@ -1470,6 +1502,23 @@ class Plan(NamedTuple):
     may_collapse: bool = True
 
 
+class ExpiryAction(StrEnum):
+    """`Action` in zig/src/fetch/learning/expiry.zig."""
+
+    FRESH = "fresh"
+    CHECKED = "checked"
+    STALE = "stale"
+    PROJECTED = "projected"
+    WAIT = "wait"
+
+
+class ExpiryDecision(NamedTuple):
+    """`Decision` in zig/src/fetch/learning/expiry.zig."""
+
+    action: ExpiryAction
+    fetch_gain: float
+
+
 class DryRunLookup(NamedTuple):
     """`Result` in zig/src/fetch/dry_run.zig."""
 
@@ -1480,7 +1529,7 @@ class DryRunLookup(NamedTuple):
     plan: Plan
     status: int = 504
     bypasses_cache: bool = False
-    may_use_budget: bool = False
+    expired: ExpiryDecision | None = None
     validators: tuple[tuple[bytes, bytes], ...] = ()
 
 
@@ -1674,9 +1723,26 @@ class Publication(NamedTuple):
     robots: Collection[RobotsRule]
 
 
-class ExpiryDecision(StrEnum):
-    """`Decision` in zig/src/shared/checked_pages.zig."""
+class BudgetState(NamedTuple):
+    """`Budget` in zig/src/shared/staleness/staleness_budget.zig."""
 
-    SERVE = "serve"
-    WAIT = "wait"
-    BUDGET = "budget"
+    one_in: int
+    level: float = 10
+    recent_income: float = 0
+    refilled_ms: int = 0
+    changes: float = 0
+    watched_s: float = 0
+    responses: float = 0
+    prepaid_count: int = 0
+    checked_count: int = 0
+    saved_s: float = 0
+    confirmed_count: int = 0
+    outdated_count: int = 0
+    estimated_outdated: float = 0
+
+
+class UsedBudget(NamedTuple):
+    """`UsedBudget` in zig/src/interface/engine_functions.zig."""
+
+    account: BudgetAccount
+    state: BudgetState

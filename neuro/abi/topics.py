@@ -45,7 +45,6 @@ from neuro.abi.records import (
     RulesRequest,
     SlotGrant,
     SlotRequest,
-    StalePermission,
 )
 
 OPEN_SITE: Final = Topic[None, None]("open-site", lambda value: value)
@@ -89,8 +88,6 @@ WRITE_COMPLETED: Final = Topic[None, None]("write-completed", lambda value: valu
 INVALIDATION_FAILED: Final = Topic[bytes, None]("invalidation-failed", lambda value: value)
 
 ANNOUNCED_PATHS: Final = Topic[bytes, None]("announced-paths", lambda value: value)
-
-SERVE_STALE: Final = Topic[bytes, StalePermission]("serve-stale", lambda value: value)
 
 STALENESS: Final = Topic[FetchReport, None]("staleness", read_fetch_report)
 

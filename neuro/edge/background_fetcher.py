@@ -132,8 +132,6 @@ class BackgroundFetcher:
     def peek_public(self, key: bytes, headers: Headers, *, is_listed: bool = False) -> Peek | None:
         """Return the cache's state for an anonymous request, or None if the URL is not public.
 
-        The staleness budget does not apply to such a request.
-
         Args:
             is_listed: Whether the site has published the URL, which is then no secret.
         """

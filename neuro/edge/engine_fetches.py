@@ -8,7 +8,7 @@ from __future__ import annotations
 import functools
 import logging
 import weakref
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
 from neuro.abi import calls, topics
 from neuro.abi.constants import FetchEventKind, Outcome
@@ -30,7 +30,6 @@ from neuro.engine.request_spans import record_span
 from neuro.errors import UpstreamBusy, UpstreamOpen
 from neuro.telemetry.miss_causes import list_causes
 from neuro.telemetry.spans import get_recorder
-from neuro.util.deadlines import scale_deadline
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -45,8 +44,6 @@ if TYPE_CHECKING:
     from neuro.native import FetchEvent, RequestEvent
 
 _log = logging.getLogger("neuro.edge")
-STALE_REPLY_MS: Final = scale_deadline(250)
-"""How long a request waits for the staleness budget, which normally decides within 1 ms."""
 
 
 class EngineFetches:
@@ -217,8 +214,9 @@ def build_fetch_settings(site: Site, settings: EdgeSettings) -> FetchSettings:
         is_behind_proxies=bool(settings.trusted_proxies),
         has_adaptive_ttl=site.has_adaptive_ttl,
         has_staleness_budget=site.has_staleness_budget,
-        origin_ttl_budget=site.stale_rules.origin_ttl_budget,
-        stale_reply_ms=STALE_REPLY_MS,
+        stale_rules=site.stale_rules.to_settings(
+            site.rules.title, is_projected=site.is_staleness_projected
+        ),
         has_checks=site.has_checks,
         fills_max=settings.limits.fills_max,
         background_slots=settings.limits.background_max,

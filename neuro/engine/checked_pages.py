@@ -11,7 +11,7 @@ from zlib import crc32
 
 from neuro.abi import calls
 from neuro.abi.constants import CHECKED_PAGE, CheckedPageFlag
-from neuro.abi.records import CheckedCutoffs, CheckedUpdate, ExpiryDecision
+from neuro.abi.records import CheckedCutoffs, CheckedUpdate
 from neuro.engine.cache.key import primary_of
 
 if TYPE_CHECKING:
@@ -38,7 +38,7 @@ class CheckedList(NamedTuple):
     files_cutoff_ms: int = 0
     """Older copies of stylesheets, scripts and media are outdated."""
     age_s_max: int = 0
-    """An older copy of one of the pages counts as unchecked, so the staleness budget decides."""
+    """The checks do not vouch for an older copy of one of the pages, so its own risk decides."""
     is_ttl_mostly_final: bool = False
     """The default for `is_ttl_final` of the pages."""
     is_change_applied: bool = False
@@ -132,10 +132,6 @@ class CheckedPages:
     def is_outdated(self, key: bytes) -> bool:
         """Whether the response at a primary or variant key predates its cutoff."""
         return bool(calls.is_outdated(self._engine, key))
-
-    def decide(self, key: bytes, at_s: float) -> ExpiryDecision:
-        """Return the decision for a client that requests an expired response at a Unix time."""
-        return calls.decide_on_expired(self._engine, key, int(at_s)) or ExpiryDecision.WAIT
 
     def count_served(self) -> int:
         """Return the number of expired responses that the lists have allowed."""

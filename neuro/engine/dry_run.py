@@ -5,11 +5,22 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from neuro.abi import calls
-from neuro.abi.records import DryRunLookup, DryRunQuery, DryRunResult, Handler, Plan, PlanAction
+from neuro.abi.records import (
+    DryRunLookup,
+    DryRunQuery,
+    DryRunResult,
+    ExpiryAction,
+    ExpiryDecision,
+    Handler,
+    Plan,
+    PlanAction,
+)
 from neuro.engine.cache import CacheRequest
+from neuro.engine.cache.key import primary_of
 from neuro.engine.http.headers import Headers
 from neuro.engine.internal_request_info import Location, RequestInfo
 from neuro.telemetry.access_records import SYNTHETIC_REASONS
+from neuro.util.key_parts import split_key
 
 if TYPE_CHECKING:
     from neuro.native import Engine
@@ -30,7 +41,7 @@ class Lookup(NamedTuple):
     plan: Plan
     status: int
     bypasses_cache: bool
-    may_use_budget: bool
+    expired: ExpiryDecision | None
     validators: Headers
 
 
@@ -39,7 +50,10 @@ class Peek(NamedTuple):
 
     handle: int
     serves: bool
+    """Whether the response is served within its TTL or its `stale-while-revalidate`."""
     may_collapse: bool
+    fetch_gain: float
+    """What a prefetch would gain, as a share of one wait for the origin."""
 
 
 class DryRun(NamedTuple):
@@ -94,8 +108,19 @@ def peek(engine: Engine, request: RequestInfo, headers: Headers) -> Peek | None:
     """Like `dry_run`, but return only the state of the cache, or None unless the site is open."""
     if (result := _run(engine, request, headers)) is None or result.lookup is None:
         return None
-    plan = result.lookup.plan
-    return Peek(result.lookup.object or 0, plan.action in SERVING_ACTIONS, plan.may_collapse)
+    plan, expired = result.lookup.plan, result.lookup.expired
+    serves = plan.action in SERVING_ACTIONS
+    gain = 0.0 if serves else 1.0 if expired is None else expired.fetch_gain
+    return Peek(result.lookup.object or 0, serves, plan.may_collapse, gain)
+
+
+def is_served_stale(engine: Engine, key: bytes, at_s: float) -> bool:
+    """Whether the response with a primary or variant key has expired at the Unix time `at_s`, but
+    would be served without a wait.
+    """
+    authority = split_key(primary_of(key)).authority
+    action = calls.decide_on_expired(engine, authority, key, int(at_s))
+    return action in (ExpiryAction.CHECKED, ExpiryAction.STALE)
 
 
 def _run(engine: Engine, request: RequestInfo, headers: Headers) -> DryRunResult | None:
@@ -114,6 +139,6 @@ def _convert_lookup(found: DryRunLookup) -> Lookup:
         plan=found.plan,
         status=found.status,
         bypasses_cache=found.bypasses_cache,
-        may_use_budget=found.may_use_budget,
+        expired=found.expired,
         validators=Headers(found.validators),
     )

@@ -47,6 +47,7 @@ LAYERS = (
             "shared",
             "shared/limits",
             "shared/publishing",
+            "shared/staleness",
             "rules",
             "rules/access",
             "rules/conditions",

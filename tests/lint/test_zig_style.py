@@ -46,6 +46,7 @@ UNCOUNTED_MEMORY = {
     "shared/limits/fair_slots.zig": "a few counters per tunnel or live stream",
     "shared/publishing/published_urls.zig": "one list per site, which the sitemap reader limits",
     "shared/request_history.zig": "one fixed block per thread",
+    "shared/staleness/staleness_ledger.zig": "two budgets per rule, and a limited table",
     "shared/site_response_counters.zig": "one table per thread",
     "tls/certificate_table.zig": "configuration",
     "upstream/bucket_gateway.zig": "configuration",

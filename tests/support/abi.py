@@ -11,12 +11,17 @@ from typing import Any, Literal, NamedTuple
 
 from neuro.abi.encoding import call, call_engine
 from neuro.abi.readers import (
+    read_budget_state,
+    read_outlook,
     read_plan,
     read_span,
 )
 from neuro.abi.records import (
+    BudgetState,
     CachePolicy,
+    Charges,
     Metadata,
+    Outlook,
     Plan,
     Reason,
     Request,
@@ -221,6 +226,14 @@ class Hop(NamedTuple):
     is_relayed: bool = False
     trusts_forwarded_host: bool = False
     is_uncached: bool = False
+
+
+class CopyRisk(NamedTuple):
+    """`Copy` in zig/src/shared/staleness/staleness_budget.zig."""
+
+    history: int
+    ttl_s: float
+    fetch_s: float
 
 
 def read_freshness(value: Any) -> Freshness:
@@ -749,3 +762,44 @@ def set_saturated(engine: Engine, duration_ms: int) -> None:
     Calls `set_saturated` in zig/src/interface/test_functions.zig.
     """
     call_engine(engine, "set_saturated", duration_ms)
+
+
+def refill_budget(budget: BudgetState, count: float, now_ms: int) -> BudgetState:
+    """Calls `refill_budget` in zig/src/interface/test_functions.zig."""
+    result = call("refill_budget", budget, count, now_ms)
+    return read_budget_state(result)
+
+
+def assess_copy(budget: BudgetState, copy: CopyRisk, age_s: float) -> Outlook | None:
+    """Returns null without evidence, so that the client waits.
+
+    Calls `assess_copy` in zig/src/interface/test_functions.zig.
+    """
+    result = call("assess_copy", budget, copy, age_s)
+    return None if result is None else read_outlook(result)
+
+
+def prepay_budget(budget: BudgetState, fetch_s: float) -> BudgetState:
+    """Calls `prepay_budget` in zig/src/interface/test_functions.zig."""
+    result = call("prepay_budget", budget, fetch_s)
+    return read_budget_state(result)
+
+
+def settle_budget(
+    budget: BudgetState, charges: Charges, age_s: int, is_changed: bool
+) -> BudgetState:
+    """Calls `settle_budget` in zig/src/interface/test_functions.zig."""
+    result = call("settle_budget", budget, charges, age_s, is_changed)
+    return read_budget_state(result)
+
+
+def extend_history(history: int, age_s: int, is_changed: bool, seed: int) -> int:
+    """Calls `extend_history` in zig/src/interface/test_functions.zig."""
+    result: int = call("extend_history", history, age_s, is_changed, seed)
+    return result
+
+
+def correct_history(history: int, factor: float) -> int:
+    """Calls `correct_history` in zig/src/interface/test_functions.zig."""
+    result: int = call("correct_history", history, factor)
+    return result

@@ -18,9 +18,8 @@ from neuro.features.freshness.status import NodePageViews, SiteChecks, SitePageV
 from neuro.features.images.status import ImageStats
 from neuro.features.learning.actions.admission import Outcomes
 from neuro.features.learning.ppo.agent import OnlineAgent
-from neuro.features.learning.stale.budget import Tally
 from neuro.features.learning.stale.change_history import DURATION
-from neuro.features.learning.status.policy import Policy
+from neuro.features.learning.status.policy import Policy, StaleTally
 from neuro.features.learning.status.prediction import Hints, PatternStats, Prediction
 from neuro.features.objects.feature import UploadStats
 from neuro.features.purge.status import PurgeStats
@@ -269,7 +268,10 @@ def collect_all() -> list[Metric]:
     view = ClusterView(own=1, roles={1: "leader"}, reports={})
     agent = OnlineAgent(None)
     agent.learner(DURATION)
-    parts: Any = {"stale": {"active": Tally().describe()}, "learning": agent.describe()}
+    parts: Any = {
+        "stale": {"active": dict.fromkeys(StaleTally.__annotations__, 0)},
+        "learning": agent.describe(),
+    }
     extra: list[Stats] = [
         (ControlPlane, etcd_stats()),
         (CertificateFiles, {"certificates": [{"file": "/etc/neurocache/node-1.pem", **life}]}),

@@ -116,8 +116,6 @@ pub const Resource = struct {
     /// All versions before this one have been purged.
     unpurged_version: u64 = 0,
     request_count: u64 = 0,
-    /// When Python last allowed an expired response under the staleness budget.
-    stale_granted_us: u64 = 0,
     /// Whether an origin has sent a Date that is decades old.
     has_had_old_date: bool = false,
     /// Whether there has been no response and no purge, and the plain requests until then.

@@ -7,6 +7,7 @@
 const std = @import("std");
 const content = @import("content.zig");
 const http1 = @import("http1.zig");
+const node = @import("node.zig");
 const world = @import("world.zig");
 const Representation = content.Representation;
 const Request = @import("request.zig").Request;
@@ -36,9 +37,25 @@ pub fn allows(request: *const Request, received: Representation, head: *const ht
     if (request.started_us <= since_us + delay_us + usableUs(resource) + tolerance_us) return true;
     world.count("expired responses", 1);
     if (resource.hasDirective("no-cache")) return false;
-    if (request.accepts_stale or resource.stale_granted_us >= request.started_us) return true;
+    if (request.accepts_stale or isPaidByBudget(request, head)) return true;
     // A failure allows a stale response, which must not be reported as a hit.
     return world.scenario.hasFaults() and !head.has("x-cache", "HIT");
+}
+
+/// Whether a staleness budget has paid for a response. A node does not show that a peer has.
+fn isPaidByBudget(request: *const Request, head: *const http1.Head) bool {
+    const status = head.get("cache-status") orelse "";
+    const is_shown = std.mem.find(u8, status, "detail=stale-by-budget") != null;
+    return (is_shown or node.all.len > 1) and countPaidResponses() > request.paid_count;
+}
+
+/// Return the number of stale responses that the budgets of all nodes have paid for.
+pub fn countPaidResponses() u64 {
+    var count: u64 = 0;
+    for (node.all) |*each| {
+        for (each.engine.shared.staleness.budgets.values()) |budget| count += budget.prepaid_count;
+    }
+    return count;
 }
 
 /// Return how long a response may be served without waiting for the origin.

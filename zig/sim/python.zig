@@ -253,7 +253,6 @@ pub const Python = struct {
             },
             .slot_acquire => self.grantSlot(query),
             .slot_release => self.claim_count -= 1,
-            .serve_stale => |key| self.decideOnStale(query, key),
             .image => |image| self.convertImage(query, image.original),
             else => if (query != 0) world.fail("the model lacks the query {s}", .{name}),
         }
@@ -263,12 +262,6 @@ pub const Python = struct {
         const encoded = must(encoding.encode(allocator, value));
         defer allocator.free(encoded);
         engine_functions.reply(self.engine, query, encoded);
-    }
-
-    fn decideOnStale(self: *Python, query: u64, key: []const u8) void {
-        const grant = world.pick(?topics.StalePermission, &.{ null, null, .spare, .scarce });
-        if (grant != null) content.Resource.find(key).?.stale_granted_us = world.now_us;
-        self.reply(query, grant);
     }
 
     fn grantSlot(self: *Python, query: u64) void {

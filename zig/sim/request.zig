@@ -3,6 +3,7 @@
 const std = @import("std");
 const collapsing = @import("collapsing.zig");
 const content = @import("content.zig");
+const freshness = @import("freshness.zig");
 const operator = @import("operator.zig");
 const world = @import("world.zig");
 const oneIn = world.oneIn;
@@ -29,6 +30,8 @@ const special_headers = [_][2][]const u8{
 pub const Request = struct {
     id: u64,
     started_us: u64,
+    /// The result of `freshness.countPaidResponses` at that time.
+    paid_count: u64,
     resource: *content.Resource,
     /// The oldest version that had not been purged when the request was made.
     version_min: u64,
@@ -64,6 +67,7 @@ pub const Request = struct {
         self.* = .{
             .id = count,
             .started_us = world.now_us,
+            .paid_count = freshness.countPaidResponses(),
             .resource = resource,
             .version_min = resource.unpurged_version,
             .language = world.below(content.languages.len),

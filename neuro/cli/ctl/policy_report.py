@@ -72,6 +72,9 @@ def _describe_stale(stale: Stale, command: str) -> Iterator[str]:
         budget = f"1/{row['one_in']}"
         if row["is_active"]:
             yield f"  {name}: {counts} served stale, {row['outdated']:,} outdated (budget {budget})"
+            if row["page_views"]:
+                share = row["outdated_page_views"] / row["page_views"]
+                yield f"    outdated page views: {share:.2%}, limit {1 / row['one_in']:.2%}"
         elif percent := _compute_stale_percent(row):
             yield (
                 f"  {name}: with a budget of {budget}, {counts} so far ({percent}%) would not "

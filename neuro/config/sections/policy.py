@@ -62,9 +62,10 @@ class PolicyConfig:
     )
     outdated_max: int = option(
         ONE_IN,
-        "Staleness budget: the maximum fraction of responses that may be outdated, for example "
-        "`1/1000`. Within the budget, expired objects that rarely change are served immediately "
-        "and revalidated in the background. `neurocache ctl predict status -v` estimates the "
+        "Staleness budget: the maximum fraction of page views, and of other responses, that may be "
+        "outdated because they were served after their TTL, for example `1/1000`. Within the "
+        "budget, expired objects that rarely change are served immediately and "
+        "revalidated in the background. `neurocache ctl predict status -v` estimates the "
         "benefit before you enable it",
         reason="the origin's TTLs are honored unless you opt in",
         default=0,

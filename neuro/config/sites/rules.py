@@ -189,8 +189,8 @@ class StaleRule(RequestRule):
 
     outdated_max: int = option(
         ONE_IN,
-        "Maximum fraction of the responses for these paths that may be outdated, for example "
-        "`1/1000`",
+        "Maximum fraction of the page views of these paths, and of their other responses, that may "
+        "be outdated because they were served after their TTL, for example `1/1000`",
         is_required=True,
         default=0,
         is_public=True,

@@ -23,6 +23,7 @@ from neuro.abi.records import (
     KeyRules,
     Match,
     OriginRuleSettings,
+    Rule,
     RuleResponse,
     Scheme,
     Site,
@@ -223,6 +224,10 @@ class ConditionList:
     def __init__(self, conditions: Iterable[Conditions], path_mode: PathMode) -> None:
         rows = [Row("", at, each, path_mode=path_mode) for at, each in enumerate(conditions)]
         self._table = RuleTable(rows)
+
+    def to_rules(self) -> list[Rule]:
+        """Return the conditions as rules without an action, for the engine to match."""
+        return [row.to_rule() for row in self._table.rows]
 
     def find(self, request: AnyRequest, headers: Iterable[Header] = ()) -> tuple[int, bool] | None:
         """Return the position of the first conditions that match, or None.

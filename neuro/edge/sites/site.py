@@ -26,7 +26,13 @@ class Site:
     stale_rules: StaleRules
     has_adaptive_ttl: bool = False
     """Whether heuristic TTLs depend on the request rate of each object."""
-    has_staleness_budget: bool = False
+    is_staleness_projected: bool = False
+    """Whether the node estimates what a staleness budget would save if the site has none."""
     has_checks: bool = False
     cdn_id: bytes
     """This node's name in CDN-Loop."""
+
+    @property
+    def has_staleness_budget(self) -> bool:
+        """Whether any of the site's responses may be served after its TTL."""
+        return self.stale_rules.is_active

@@ -2,7 +2,7 @@
 
 Revalidations are counted at three levels: a site's content kind, the URL pattern and the object.
 Each level's change rate is the mean of a gamma posterior whose prior is the level above. The
-intervals of background checks and both policies of the staleness budget use this one estimate.
+estimate sets the intervals of background checks, and is an input of the learned cache duration.
 
 Source: Cho and Garcia-Molina, "Estimating Frequency of Change", ACM TOIT 3(3), 2003.
 """

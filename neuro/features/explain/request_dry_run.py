@@ -11,7 +11,7 @@ import asyncio
 from typing import TYPE_CHECKING, Final, Protocol
 
 from neuro.abi import calls
-from neuro.abi.records import Handler, Plan, PlanAction, Reason
+from neuro.abi.records import ExpiryAction, Handler, Plan, PlanAction, Reason
 from neuro.config.option_declaration import HIDDEN
 from neuro.edge.sites.compiler import Tag
 from neuro.engine.cache import CacheRequest
@@ -79,6 +79,11 @@ _PUBLIC_HEADERS: Final = frozenset(
 """Headers whose values are shown for stored variants. Others could hold a client's credentials."""
 _FLAGS: Final = ((AUTHORIZED_OK, "can be served to requests with an Authorization header"),)
 
+_STALE_REASONS: Final = {
+    ExpiryAction.CHECKED: Reason.STALE_CHECKED,
+    ExpiryAction.STALE: Reason.STALE_BY_BUDGET,
+}
+
 
 class Purges(Protocol):
     """The contribution of purging to a report."""
@@ -88,9 +93,7 @@ class Purges(Protocol):
 
 
 class Staleness(Protocol):
-    """The contribution of the staleness budget: what it would serve stale, and what it ignores."""
-
-    def covers_now(self, key: bytes) -> bool: ...
+    """What the comparisons and the background checks of a page know about it."""
 
     def list_ignored_regions(self, key: bytes) -> list[str]: ...
 
@@ -218,14 +221,8 @@ class Explainer:
             return _describe_decision("BYPASS", plan.reason)
         if plan.action is PlanAction.REJECT:
             return _describe_response(lookup.status, plan.reason)
-        if (
-            found is not None
-            and lookup.may_use_budget
-            and self._staleness.covers_now(found.stored.key)
-        ):
-            plan = plan._replace(
-                action=PlanAction.SERVE_AND_REVALIDATE, reason=Reason.STALE_BY_BUDGET
-            )
+        if lookup.expired is not None and (reason := _STALE_REASONS.get(lookup.expired.action)):
+            plan = plan._replace(action=PlanAction.SERVE_AND_REVALIDATE, reason=reason)
         if found is not None and plan.action in SERVING_ACTIONS:
             return self._describe_hit(request, found.stored, plan, now_s)
         is_joined = plan.may_collapse and self._collapser.waiting(request.collapse_key) is not None

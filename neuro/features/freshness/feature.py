@@ -5,9 +5,9 @@ It also provides the queues through which other features send background request
 from __future__ import annotations
 
 from dataclasses import replace
-from typing import TYPE_CHECKING, Final, Protocol
+from typing import TYPE_CHECKING, Final
 
-from neuro.abi.records import ExpiryDecision, Finding
+from neuro.abi.records import Finding
 from neuro.cluster.coordination.member_calls import Procedure
 from neuro.edge.background_fetcher import BackgroundFetcher
 from neuro.edge.feature import Feature
@@ -34,6 +34,7 @@ if TYPE_CHECKING:
     import asyncio
     from collections.abc import (
         AsyncIterator,
+        Callable,
         Container,
         Iterator,
         Sequence,
@@ -59,22 +60,6 @@ READ_PAGE_VIEWS: Final[Procedure[str, NodePageViews]] = Procedure(
 )
 
 
-class StalenessBudget(Protocol):
-    """The interface of the policy that serves expired objects while the share of outdated responses
-    stays below a limit. It decides about the objects that background checks do not keep current.
-    """
-
-    def covers(self, key: bytes, at_s: float) -> bool:
-        """Whether the limit on outdated responses would allow serving this object stale at the Unix
-        time `at_s`.
-        """
-
-    def record_fetch(self, key: bytes, report: FetchReport) -> None:
-        """Update the policy for serving stale objects with the result of a fetch, such as whether
-        the object had changed. `key` is the cache key of the URL, without a variant.
-        """
-
-
 class FreshnessFeature(Feature):
     """The feature that keeps sites' pages cached and current by checking their origins for changes.
     It also queues and limits all other background requests of the node, such as prefetches.
@@ -87,7 +72,6 @@ class FreshnessFeature(Feature):
         self._edge = edge
         self._calls = calls
         self._node = node
-        self._budget: StalenessBudget | None = None
         self._learned = LearnedValues(edge.engine)
         self._checked = CheckedPages(edge.engine)
         self._counted_fetches = 0
@@ -145,15 +129,8 @@ class FreshnessFeature(Feature):
         self.sender.retain_sites(sites)
 
     def _learn(self, fetched: FetchedObject) -> None:
-        """Update the budgets and the estimates of how often objects change with the result of a
-        fetch.
-
-        The policy for serving stale objects gets the result first, because it must see those
-        estimates as they were before this fetch.
-        """
+        """Update the budget of origin time and the change rates with the result of a fetch."""
         report = fetched.report
-        if self._budget is not None:
-            self._budget.record_fetch(fetched.key, report)
         if report.is_from_peer:
             return
         if not report.is_check:
@@ -162,9 +139,10 @@ class FreshnessFeature(Feature):
             kind = classify(report.content_type)
             previous = CachedCopy.from_key(fetched.key, kind, report.born_s, report.expires_s)
             is_changed = fetched.finding == Finding.CHANGED
-            # On a site with checks, the engine reports every fetch that found a change, but only a
-            # sample of the others.
-            omitted_count = report.weight - 1 if fetched.site.has_checks else 0
+            # For such a site, the engine reports every fetch that found a change, but only a sample
+            # of the others.
+            is_compared = fetched.site.has_checks or fetched.site.has_staleness_budget
+            omitted_count = report.weight - 1 if is_compared else 0
             now_s = self._edge.clock.wall_s()
             self.rates.record(previous, now_s, is_changed=is_changed, omitted_count=omitted_count)
 
@@ -189,26 +167,15 @@ class FreshnessFeature(Feature):
         """Whether background checks for changed pages are enabled for every site of this node."""
         return len(self.watchers.sites) == len(self._edge.sites.titles)
 
-    def use_staleness_budget(self, budget: StalenessBudget) -> None:
-        """Register the policy that decides whether to serve an expired object that the background
-        checks do not keep current.
-        """
-        self._budget = budget
-
-    def covers(self, key: bytes, at_s: float) -> bool:
-        """Whether the cached object with this key would be served stale at the Unix time `at_s`, so
-        that a client would not wait for its revalidation.
-        """
-        decision = self._checked.decide(key, at_s)
-        if decision == ExpiryDecision.BUDGET:
-            return self._budget is not None and self._budget.covers(key, at_s)
-        return decision == ExpiryDecision.SERVE
-
-    def covers_now(self, key: bytes) -> bool:
-        """Whether the expired object with this key would be served stale now, so that a client
-        would not wait for its revalidation.
-        """
-        return self.covers(key, self._edge.clock.wall_s())
+    def listen_to_fetches(
+        self,
+        *,
+        before: Callable[[bytes, FetchReport], None],
+        after: Callable[[bytes, FetchReport], None],
+    ) -> None:
+        """Pass the key and the result of each fetch on, before and after `rates` counts it."""
+        self.results.listeners.insert(0, lambda fetched: before(fetched.key, fetched.report))
+        self.results.listeners.append(lambda fetched: after(fetched.key, fetched.report))
 
     def find_partial_listing(self, key: bytes) -> Container[bytes] | None:
         """Return the cache keys in the sitemap of this key's site, if the background checks cannot

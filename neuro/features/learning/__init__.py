@@ -28,8 +28,8 @@ site from causing this for quiet ones.
 queues of the freshness feature, which learning reaches through `freshness_interface`.
 
 `ppo` has the reinforcement learning of per-object decisions. `eviction` trains the network that
-decides which objects the engine stores and evicts. `stale` enforces the *staleness budget*: it
-serves expired objects without a wait, as long as few of them turn out to have changed.
+decides which objects the engine stores and evicts. `stale` supports the *staleness budget*, with
+which the engine serves expired objects without a wait, as long as few of them have changed.
 
 `make models` makes the shipped weights, and `train` runs the jobs that adapt them to a site.
 `train.service` starts those automatically. Jobs are separate processes, so a node never imports

@@ -13,7 +13,9 @@ from neuro.abi import topics
 from neuro.edge.feature import Feature
 from neuro.features.learning.pipeline import Pipeline
 from neuro.features.learning.ppo.agent import OnlineAgent
-from neuro.features.learning.stale.serve_stale import SiteStaleness, StaleRegistry
+from neuro.features.learning.stale.budgets import StalenessBudgets
+from neuro.features.learning.stale.change_history import DURATION
+from neuro.features.learning.stale.duration_policy import DurationPolicy
 from neuro.features.learning.status.node_fields import StatusFields
 from neuro.features.learning.status.prediction import PREFETCH_KINDS
 from neuro.telemetry.alerts import make_alerts
@@ -45,17 +47,9 @@ class PredictionFeature(Feature):
         self._edge = edge
         self.agent = OnlineAgent(edge.data_dir, edge.access.cpu)
         self.parser = freshness.parser
-        self.stale_budget = StaleRegistry(
-            edge.store.slab,
-            self.agent,
-            freshness.rates,
-            edge.access,
-            edge.clock,
-            edge.get_sites,
-            edge.peers,
-        )
-        freshness.use_staleness_budget(self.stale_budget)
-        edge.queries.register(topics.SERVE_STALE, self.stale_budget.decide)
+        self._duration = DurationPolicy(edge, self.agent.learner(DURATION), freshness.rates)
+        freshness.listen_to_fetches(before=self._duration.train, after=self._duration.correct)
+        self.stale_budget = StalenessBudgets(edge)
         purges.add_listener(self)
         self.pipeline: Pipeline | None = None
         """The service that predicts requests and prefetches them, or None if prediction is
@@ -65,11 +59,14 @@ class PredictionFeature(Feature):
             return
         self.pipeline = Pipeline(edge, settings, freshness, self.agent)
         edge.queries.register(topics.SPECULATION_RULES, self.pipeline.speculation.serve)
-        self.pipeline.visitors.view_listeners.append(freshness.record_accesses)
+        self.pipeline.visitors.view_listeners += [
+            freshness.record_accesses,
+            self.stale_budget.record_prefetched_views,
+        ]
 
     async def _lifespan(self) -> AsyncIterator[None]:
         pipeline = self.pipeline or contextlib.nullcontext()
-        async with self.agent, pipeline, self.stale_budget.pool:
+        async with self.agent, pipeline:
             yield
 
     def on_purge_begun(self, purge: Purge) -> None:
@@ -91,22 +88,18 @@ class PredictionFeature(Feature):
 
     def open_site(self, settings: SiteSettings, site: Site, /) -> Site:
         is_predicting = self.pipeline is not None
-        staleness = SiteStaleness(
-            self.stale_budget,
-            site.rules.title,
-            site.stale_rules,
-            site.rules_digest,
-            should_project=is_predicting,
-        )
-        self.stale_budget.sites[site.rules] = staleness
-        return replace(
+        opened = replace(
             site,
             has_adaptive_ttl=settings.adaptive_ttl and is_predicting,
-            has_staleness_budget=staleness.is_active,
+            is_staleness_projected=is_predicting,
         )
+        self.stale_budget.open(opened)
+        return opened
 
     def retain_sites(self, sites: Sequence[Site]) -> None:
-        self.stale_budget.retain({site.rules.title for site in sites})
+        self.stale_budget.retain(sites)
+        is_used = any(site.has_staleness_budget for site in sites)
+        self._duration.learner.unused_reason = "" if is_used else "no site has a staleness budget"
 
     def describe_status(self) -> StatusFields:
         return {"parser_error": self.parser.error}
@@ -144,7 +137,7 @@ class PredictionFeature(Feature):
             "refresh_saved_ms": _to_ms(sum(each["saved_s"] for each in refreshes)),
             "hits_lost": 0 if pipeline is None else pipeline.scheduler.admission.hits_lost,
             "lost_ms": 0 if pipeline is None else _to_ms(pipeline.scheduler.admission.lost_s),
-            "stale_avoided": stale["active"]["served_stale"],
+            "stale_avoided": stale["active"]["served_stale"] - stale["active"]["checked"],
             "stale_saved_ms": _to_ms(stale["active"]["saved_s"]),
             "stale_outdated": stale["active"]["outdated"],
         }

@@ -10,14 +10,14 @@ from typing import TYPE_CHECKING, Protocol
 
 if TYPE_CHECKING:
     from asyncio import Future
-    from collections.abc import Container, Mapping
+    from collections.abc import Callable, Container, Mapping
 
+    from neuro.abi.records import FetchReport
     from neuro.edge.background_fetcher import BackgroundFetcher
     from neuro.edge.parsing.parser import Parser
     from neuro.engine.background_fetches import FetchResult
     from neuro.engine.cache.change_rates import ChangeRates
     from neuro.engine.cache.purge_rule import Purge
-    from neuro.features.learning.stale.serve_stale import StaleRegistry
 
 
 class Payment(Protocol):
@@ -94,6 +94,10 @@ class Sender(Protocol):
     def list_prefetch_fills(self) -> dict[str, float]: ...
 
 
+type FetchListener = Callable[[bytes, FetchReport], None]
+"""Receives the primary key and the result of a fetch, after any comparison of the page."""
+
+
 class Freshness(Protocol):
     """The feature that polls origins for changed pages, and sends all background requests,
     including prefetches.
@@ -109,8 +113,7 @@ class Freshness(Protocol):
     def sender(self) -> Sender: ...
     @property
     def watches_all_sites(self) -> bool: ...
-    def use_staleness_budget(self, budget: StaleRegistry) -> None: ...
-    def covers(self, key: bytes, at_s: float) -> bool: ...
+    def listen_to_fetches(self, *, before: FetchListener, after: FetchListener) -> None: ...
     def record_accesses(self, block: bytes) -> None: ...
     def find_partial_listing(self, key: bytes) -> Container[bytes] | None: ...
     async def forget_urls(self, prefixes: tuple[bytes, ...]) -> None: ...

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import ipaddress
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from neuro.config.cache_sizing import fit_table_bytes
@@ -17,6 +18,7 @@ from neuro.engine.access_log_feed import isolate_failure
 from neuro.engine.cache.key import SITE_PREFIXES, both_schemes
 from neuro.engine.cache.purge_rule import INVALIDATION_ACTOR
 from neuro.engine.cpu_budget import Level
+from neuro.engine.dry_run import is_served_stale
 from neuro.engine.explain_query import ExplainInvalid
 from neuro.engine.learned_values import LearnedValues
 from neuro.features.learning.actions.cached_pages import CachedPages
@@ -126,7 +128,7 @@ class Pipeline(Service):
         )
         self.expiring = ExpiringObjects(
             store.slab,
-            freshness.covers,
+            partial(is_served_stale, edge.engine),
             self.scheduler,
             learned,
             agent.learner(REFRESH),
@@ -153,7 +155,7 @@ class Pipeline(Service):
             self.visitors,
             learned,
             self._catch_up,
-            freshness.covers,
+            partial(is_served_stale, edge.engine),
         )
         self._links = ListedLinks(
             self.predictor, self.scheduler, store.slab, freshness.find_partial_listing

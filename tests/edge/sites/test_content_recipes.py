@@ -7,12 +7,11 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from neuro.abi import topics
-from neuro.abi.records import StalePermission
 from neuro.config.sites.recipe_detection import suggest_recipe
 from neuro.config.sites.recipes import RECIPES
 from neuro.edge.files.responses import TTL_S
 from neuro.engine.cache.purge_rule import parse_selector
+from tests.features.learning.stale.edge_budget import trust_origin
 from tests.support.checked_lists import publish_list
 from tests.support.edge import run_edge
 from tests.support.site_toml import MEDIAWIKI_WITH_RULE, TEXT, read_site
@@ -217,7 +216,6 @@ async def test_wiki_article_is_revalidated_without_its_date(origin: ScriptedOrig
         publish_list(edge, b"/wiki/A")
         await edge.get(b"/wiki/A")
         await edge.service.purger.purge([parse_selector("all", "")], is_soft=True, actor="test")
-        edge.service.queries.register(topics.SERVE_STALE, lambda query: query.reply())
         reply = await edge.get(b"/wiki/A")
         assert reply.body == b"none" and b"fwd=stale" in reply.cache_status
 
@@ -235,7 +233,6 @@ async def test_wordpress_feed_is_revalidated_without_its_etag(
         publish_list(edge, target)
         await edge.get(target)
         await edge.service.purger.purge([parse_selector("all", "")], is_soft=True, actor="test")
-        edge.service.queries.register(topics.SERVE_STALE, lambda query: query.reply())
         reply = await edge.get(target)
         assert reply.body == b"none" and b"fwd=stale" in reply.cache_status
 
@@ -243,9 +240,7 @@ async def test_wordpress_feed_is_revalidated_without_its_etag(
 async def test_website_recipe_leaves_the_ttl_of_a_directory_final(origin: ScriptedOrigin) -> None:
     lines = TEXT, b"Cache-Control: max-age=0, s-maxage=%d, must-revalidate" % TTL_S
     async with run_edge(origin.url, rules=read_site('recipe = "website"')) as edge:
-        edge.service.queries.register(
-            topics.SERVE_STALE, lambda query: query.reply(StalePermission.SPARE)
-        )
+        trust_origin(edge)
         for body in (b"old", b"new"):
             origin.gives(b"/", body, *lines, b"Age: %d" % TTL_S)
             assert (await edge.get(b"/")).body == body

@@ -7,7 +7,6 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from neuro.abi import topics
 from neuro.engine.cache.purge_rule import parse_selector
 from tests.support.checked_lists import publish_list
 from tests.support.edge import poll_until, run_edge
@@ -33,7 +32,6 @@ def list_cookies(*replies: Reply) -> list[bytes]:
 
 async def expire(edge: Edge) -> None:
     await edge.service.purger.purge([parse_selector("all", "")], is_soft=True, actor="test")
-    edge.service.queries.register(topics.SERVE_STALE, lambda query: query.reply())
 
 
 @pytest.mark.parametrize(

@@ -14,9 +14,8 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from neuro.abi import topics
-from neuro.abi.records import StalePermission
 from neuro.config.sites.recipes import RECIPES
+from tests.features.learning.stale.edge_budget import trust_origin
 from tests.support.checked_lists import publish_list
 from tests.support.edge import DEADLINE_S, run_edge
 from tests.support.site_toml import TEXT, read_site
@@ -69,12 +68,6 @@ PREFETCH = (b"Sec-Purpose: prefetch", b'Sec-Speculation-Tags: "neurocache"')
 OWN_BUDGET = 'stale = [{ outdated_max = "1/10" }]'
 
 
-def grant_every_stale_query(edge: Edge) -> None:
-    edge.service.queries.register(
-        topics.SERVE_STALE, lambda query: query.reply(StalePermission.SPARE)
-    )
-
-
 async def store(edge: Edge, path: bytes) -> Reply:
     """Publish a URL, request it until it is cached if it can be, and return the last response."""
     publish_list(edge, path)
@@ -94,7 +87,7 @@ async def test_response_after_the_stated_lifetime_is_the_origins(
 ) -> None:
     cases = enumerate(itertools.product(RESOURCES.items(), EXPIRED))
     async with run_edge(origin.url, rules=read_site(f'recipe = "{recipe}"')) as edge:
-        grant_every_stale_query(edge)
+        trust_origin(edge)
         for number, ((pattern, media_type), lines) in cases:
             if recipe == "ghost" and pattern not in FILES and lines in GHOST_DEFAULTS:
                 continue
@@ -150,7 +143,7 @@ async def test_budget_extends_a_recipes_ttl_and_with_the_owners_consent_the_orig
     site = read_site(f'recipe = "website"\nchecks.origin_percent = 0\n{rules}')
     origin.gives(b"/", b"page", TEXT, OLD, *lines)
     async with run_edge(origin.url, rules=site, **options) as edge:
-        grant_every_stale_query(edge)
+        trust_origin(edge)
         async with asyncio.timeout(DEADLINE_S):  # The engine ignores a decision that is late.
             while b"stale-by-budget" not in (await edge.get(b"/")).cache_status:
                 pass

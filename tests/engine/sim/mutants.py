@@ -73,7 +73,7 @@ LIFETIME_FAULTS = (
     Mutant(
         "finished-miss-keeps-its-query",
         "fetch/miss.zig",
-        "_ = self.takeQuery();\n        staleness_budget.finish",
+        "_ = self.takeQuery();\n        revalidations.finish",
     ),
     Mutant(
         "freed-fetch-stays-scheduled",

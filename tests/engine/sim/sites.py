@@ -128,7 +128,8 @@ def _compile_site(directory: Path, slice_bytes: int) -> tuple[bytes, list[bytes]
             rules_digest=digest_rules(site_settings, rules.config),
             has_adaptive_ttl=False,
             has_staleness_budget=True,
-            stale_rules=StaleRules((), default_one_in=1_000),
+            stale_rules=StaleRules((), default_one_in=10),
+            is_staleness_projected=False,
             has_checks=False,
             cdn_id=name,
         )

@@ -5,15 +5,23 @@ test_checked_pages.py compares it with the engine.
 
 from __future__ import annotations
 
+from enum import Enum, auto
 from typing import TYPE_CHECKING, NamedTuple
 
 from neuro.abi.constants import CheckedPageFlag
-from neuro.abi.records import ExpiryDecision
 from neuro.cluster.metadata.control_plane_interfaces import hash_key
 from neuro.engine.checked_pages import PAGE_RECORD, to_ms
 
 if TYPE_CHECKING:
     from neuro.engine.checked_pages import CheckedList
+
+
+class CheckedDecision(Enum):
+    """What the checks say about an expired copy. With `BUDGET`, its own risk decides."""
+
+    SERVE = auto()
+    WAIT = auto()
+    BUDGET = auto()
 
 
 class Copy(NamedTuple):
@@ -50,20 +58,20 @@ def is_outdated(checked: CheckedList, copy: Copy, now_s: float) -> bool:
     return copy.fetched_s + 1 <= now_s and to_ms(copy.fetched_s) < cutoff_ms
 
 
-def decide(checked: CheckedList, copy: Copy, now_s: float) -> ExpiryDecision:
+def decide(checked: CheckedList, copy: Copy, now_s: float) -> CheckedDecision:
     """Return the engine's decision about a copy that is expired or outdated."""
     if is_outdated(checked, copy, now_s):
-        return ExpiryDecision.WAIT
+        return CheckedDecision.WAIT
     if not copy.is_document or (page := _find_page(checked, copy.key)) is None:
-        return ExpiryDecision.BUDGET
+        return CheckedDecision.BUDGET
     is_ttl_final = checked.is_ttl_mostly_final
     if page.flags & CheckedPageFlag.IS_TTL_KNOWN:
         is_ttl_final = bool(page.flags & CheckedPageFlag.IS_TTL_FINAL)
     if is_ttl_final:
-        return ExpiryDecision.WAIT
+        return CheckedDecision.WAIT
     is_watched = to_ms(now_s) <= checked.checked_until_ms
     is_too_old = now_s - copy.fetched_s > checked.age_s_max
     is_stable = page.flags & CheckedPageFlag.IS_STABLE
     if copy.has_origin_ttl or is_too_old or not (is_watched and is_stable):
-        return ExpiryDecision.BUDGET
-    return ExpiryDecision.SERVE
+        return CheckedDecision.BUDGET
+    return CheckedDecision.SERVE

@@ -8,7 +8,6 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from neuro.abi import topics
 from neuro.abi.records import FetchOutcome, Finding
 from neuro.config.sites.rules import CompressionConfig
 from neuro.engine.background_fetches import DOWNLOAD_BYTES_MAX
@@ -168,7 +167,6 @@ async def test_client_confirms_the_empty_response_to_a_revalidation(origin: Scri
     lines = PAGE[0], b"Cache-Control: max-age=10, stale-while-revalidate=600"
     origin.gives(b"/a", OLD, *lines, b"Age: 20")
     async with run_checked_edge(origin.url) as edge:
-        edge.service.queries.register(topics.SERVE_STALE, lambda query: query.reply())
         await edge.get(b"/a")
         await edge.next_fetched()
         origin.gives(b"/a", b"", *lines)

@@ -13,10 +13,10 @@ from typing import TYPE_CHECKING
 import pytest
 
 from neuro.abi import topics
-from neuro.abi.records import ExpiryDecision
+from neuro.abi.constants import BUDGET_CAPACITY_MIN
 from neuro.cluster.metadata.control_plane_interfaces import hash_key
 from neuro.config.sites.checks import ChecksConfig
-from neuro.config.sites.rules import TtlRule
+from neuro.config.sites.rules import StaleRule, TtlRule
 from neuro.edge.sites.stale_rules import StaleRules
 from neuro.engine.cache.change_rates import PAGE_AGE_S_MAX
 from neuro.engine.cache.purge_rule import parse_selector
@@ -27,11 +27,12 @@ from neuro.engine.checked_pages import (
     hash_variant,
     to_ms,
 )
+from neuro.engine.dry_run import is_served_stale
 from neuro.engine.explain_query import parse_explain_query
 from neuro.features.freshness.messages import History
 from neuro.features.freshness.watching.serving import Lists
 from tests.features.freshness.checked_edge import BASE, PAGE, run_checked_edge
-from tests.features.freshness.engine_model import Copy, decide, is_outdated
+from tests.features.freshness.engine_model import CheckedDecision, Copy, decide, is_outdated
 from tests.support.edge import run_edge, site_rules
 from tests.support.peer_cluster import run_cluster
 from tests.support.waiting import wait_for
@@ -55,7 +56,7 @@ HOUR_MS = 3_600_000
 
 @contextlib.asynccontextmanager
 async def run_site(origin: ScriptedOrigin) -> AsyncIterator[CheckedEdge]:
-    """Run a site without a budget, whose lists only the test sets.
+    """Run a site whose lists only the test sets. Its budget is like that of the recipes.
 
     A rule supplies a TTL of 600 s if the origin states none. Two others set it by path.
     """
@@ -64,7 +65,8 @@ async def run_site(origin: ScriptedOrigin) -> AsyncIterator[CheckedEdge]:
         TtlRule(path=("/capped",), ttl_ms=600_000, mode="cap"),
         TtlRule(ttl_ms=600_000),
     )
-    async with run_checked_edge(origin.url, ttl=ttl) as edge:
+    stale = (StaleRule(outdated_max=200, extends_origin_ttl=False),)
+    async with run_checked_edge(origin.url, ttl=ttl, stale=stale) as edge:
         edge.service.freshness.watchers.relay.publish = lambda *_: None  # type: ignore[method-assign]
         yield edge
 
@@ -127,6 +129,22 @@ async def test_checked_page_is_served_and_revalidated_without_a_query(
         assert edge.service.freshness.count_savings()["checks_avoided"] == 1
 
 
+async def test_outdated_views_of_checked_pages_count_toward_the_limit(
+    origin: ScriptedOrigin,
+) -> None:
+    origin.gives(b"/a", b"first", *EXPIRED)
+    async with run_site(origin) as edge:
+        await edge.compare(b"/a")
+        publish(edge, list_pages(b"/a"))
+        outdated_count = 0
+        for number in range(3 * BUDGET_CAPACITY_MIN):
+            origin.gives(b"/a", text := b"%d" % number, *EXPIRED)
+            outdated_count += (await edge.get(b"/a", PERSON)).body != text
+            await edge.next_fetched()
+        tally = edge.service.learning.stale_budget.describe()["active"]
+        assert outdated_count == tally["outdated_page_views"] == BUDGET_CAPACITY_MIN
+
+
 @pytest.mark.parametrize(
     ("path", "lines"),
     [
@@ -177,12 +195,12 @@ async def test_list_that_has_applied_other_rules_is_ignored(origin: ScriptedOrig
         await wait_for(lambda: freshness.watchers.sites)
         [(title, site)] = freshness.watchers.sites.items()
         for digest, is_served in (
-            (StaleRules((), default_one_in=10).digest, False),
+            (StaleRules((), default_one_in=0).digest, False),
             (site.stale_rules.digest, True),
         ):
             checked = list_pages(b"/a")._replace(rules_digest=digest)
             freshness.watchers.apply_list(title, checked, History(), NOW_MS)
-            assert freshness.covers_now(BASE + b"/a") == is_served
+            assert is_served_stale(edge.service.engine, BASE + b"/a", time.time()) == is_served
 
 
 async def test_soft_purged_page_is_not_served_stale(origin: ScriptedOrigin) -> None:
@@ -201,7 +219,7 @@ async def test_ttl_is_final_with_must_revalidate(origin: ScriptedOrigin) -> None
     async with run_site(origin) as edge:
         await edge.compare(b"/a")
         publish(edge, list_pages(b"/a"))
-        assert not edge.service.freshness.covers_now(BASE + b"/a")
+        assert not is_served_stale(edge.service.engine, BASE + b"/a", time.time())
         origin.gives(b"/a", b"new", *PAGE)
         assert (await edge.get(b"/a")).body == b"new"
 
@@ -480,9 +498,7 @@ async def test_engine_decides_like_the_model_of_the_simulations(origin: Scripted
             checked = draw_list(random, copy.key)
             publish(edge, checked)
             expected = decide(checked, copy, NOW_S)
-            now_s = edge.service.clock.wall_s()
-            assert CheckedPages(edge.service.engine).decide(copy.key, now_s) == expected, copy
-
+            is_predicted = is_served_stale(edge.service.engine, copy.key, time.time())
             path = copy.key.removeprefix(BASE)
             status = (await edge.get(path, random.choice((CRAWLER, PERSON)))).cache_status
             if NOW_S - copy.fetched_s < 600 and not is_outdated(checked, copy, NOW_S):
@@ -490,10 +506,12 @@ async def test_engine_decides_like_the_model_of_the_simulations(origin: Scripted
                     b"detail=prefetched", b""
                 )
                 continue
-            assert (b"stale-checked" in status) == (expected == ExpiryDecision.SERVE), copy
+            assert (b"stale-checked" in status) == (expected == CheckedDecision.SERVE), copy
+            assert (b"; hit" in status) == is_predicted, copy
+            assert not (is_predicted and expected == CheckedDecision.WAIT), copy
             await edge.next_fetched()
             decisions.add(expected)
-    assert decisions == set(ExpiryDecision)
+    assert decisions == set(CheckedDecision)
 
 
 TEXT = b"text " * 1_000

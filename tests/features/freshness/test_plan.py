@@ -8,7 +8,6 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from neuro.abi.records import ExpiryDecision
 from neuro.engine.cache.change_rates import PAGE, PAGE_AGE_S_MAX, CachedCopy, ChangeRates
 from neuro.features.freshness.messages import Fetched, Opened, Outcome, View
 from neuro.features.freshness.rules.cutoffs import Cutoffs
@@ -35,6 +34,7 @@ from neuro.features.freshness.sending.budget import OriginBudget
 from neuro.features.freshness.sending.queue import OPTIONAL_RESERVE, Reason, Request, RequestQueue
 from neuro.features.freshness.sitemaps.sitemap import Sitemap
 from tests.features.freshness import engine_model
+from tests.features.freshness.engine_model import CheckedDecision
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -87,7 +87,7 @@ def pop_checks(plan: SitePlan, now_s: float, cost_s: float = 0.1) -> list[Reques
 
 def decide(
     plan: SitePlan, key: bytes, now_s: float, *, has_origin_ttl: bool = False
-) -> ExpiryDecision:
+) -> CheckedDecision:
     checked = plan.list_checked(plan.pages.by_key.values())
     copy = engine_model.Copy(key, NOW_S, has_origin_ttl)
     return engine_model.decide(checked, copy, now_s)
@@ -151,7 +151,7 @@ def test_page_of_one_client_is_never_requested() -> None:
         plan.record_view(View(UNLISTED, client=1), NOW_S)
     plan.record_hint(NOW_S + 1)
     assert UNLISTED not in [each.key for each in pop_checks(plan, NOW_S + 1)]
-    assert decide(plan, UNLISTED, NOW_S + 2) == ExpiryDecision.WAIT
+    assert decide(plan, UNLISTED, NOW_S + 2) == CheckedDecision.WAIT
 
 
 def test_gap_makes_copies_outdated_only_if_it_finds_a_change() -> None:
@@ -185,27 +185,27 @@ UNCHANGED = Fetched(b"", Outcome.UNCHANGED)
     [
         (
             lambda _, is_first: EDITED if is_first else UNCHANGED,
-            ExpiryDecision.WAIT,
+            CheckedDecision.WAIT,
             SAMPLE_CHECKS,
         ),
         (
             lambda number, is_first: EDITED if is_first and number % 2 else UNCHANGED,
-            ExpiryDecision.SERVE,
+            CheckedDecision.SERVE,
             5,
         ),
         (
             lambda *_: Fetched(b"", Outcome.UNUSABLE, previous_born_s=1),
-            ExpiryDecision.WAIT,
+            CheckedDecision.WAIT,
             SAMPLE_CHECKS,
         ),
-        (lambda *_: UNCHANGED, ExpiryDecision.SERVE, 2),
-        (lambda *_: Fetched(b"", Outcome.CHANGED), ExpiryDecision.SERVE, 2),
-        (lambda *_: EDITED, ExpiryDecision.SERVE, 2),
+        (lambda *_: UNCHANGED, CheckedDecision.SERVE, 2),
+        (lambda *_: Fetched(b"", Outcome.CHANGED), CheckedDecision.SERVE, 2),
+        (lambda *_: EDITED, CheckedDecision.SERVE, 2),
     ],
     ids=["menu", "half of the pages", "login", "no other page", "counter", "random text"],
 )
 def test_only_an_edit_of_nearly_all_pages_makes_them_outdated_even_without_a_sweep(
-    respond: Callable[[int, bool], Fetched], decision: ExpiryDecision, count_max: int
+    respond: Callable[[int, bool], Fetched], decision: CheckedDecision, count_max: int
 ) -> None:
     plan = make_warm_plan(keys := list_keys(1_000))
     for cause in Cause:
@@ -363,25 +363,20 @@ def test_sweeps_leave_the_other_pages_of_a_site_that_is_too_large_to_the_budget(
     pop_checks(plan, NOW_S + 2)
     assert plan.pages.cutoffs.files_s > NOW_S
     assert keys[-1] not in {order.key for order in plan.orders}
-    assert decide(plan, keys[-1], NOW_S + 3) == ExpiryDecision.BUDGET
+    assert decide(plan, keys[-1], NOW_S + 3) == CheckedDecision.BUDGET
     record(plan, Fetched(FRONT, Outcome.CHANGED, has_new_assets=True), NOW_S + 4)
-    assert decide(plan, keys[-1], NOW_S + 5) == ExpiryDecision.WAIT
+    assert decide(plan, keys[-1], NOW_S + 5) == CheckedDecision.WAIT
     plan.record_view(View(keys[-1], 1), NOW_S + 5)
-    assert decide(plan, keys[-1], NOW_S + 5) == ExpiryDecision.WAIT
+    assert decide(plan, keys[-1], NOW_S + 5) == CheckedDecision.WAIT
 
 
 @pytest.mark.parametrize(
-    ("count", "decision"), [(9, ExpiryDecision.SERVE), (LISTED_MAX + 1, ExpiryDecision.BUDGET)]
+    ("count", "decision"), [(9, CheckedDecision.SERVE), (LISTED_MAX + 1, CheckedDecision.BUDGET)]
 )
-def test_change_rate_limits_the_age_only_on_a_site_that_is_too_large(
-    count: int, decision: ExpiryDecision
+def test_checks_vouch_for_no_page_of_a_site_that_is_too_large(
+    count: int, decision: CheckedDecision
 ) -> None:
-    rates = ChangeRates()
-    for key in 5 * (keys := list_keys(count))[:9]:
-        rates.record(CachedCopy.from_key(key, PAGE, 0, TTL_S), 60, is_changed=True)
-    plan = make_plan(keys, rates)
-    assert decide(plan, FRONT, NOW_S + 10) == ExpiryDecision.SERVE
-    assert decide(plan, FRONT, NOW_S + 100) == decision
+    assert decide(make_plan(list_keys(count)), FRONT, NOW_S + 100) == decision
 
 
 @pytest.mark.parametrize("delay_s", [0.1, 0.9, 5])
@@ -391,7 +386,7 @@ def test_fetch_for_a_client_leaves_the_old_copies_of_other_nodes_outdated(delay_
     plan.record_rejection(cutoff_s := NOW_S + 0.9)
     stored = Fetched(keys[1], Outcome.STORED, ttl_s=TTL_S)
     plan.record_client_fetch(stored, cutoff_s + delay_s, cutoff_s + delay_s)
-    assert decide(plan, keys[1], cutoff_s + delay_s + 1) == ExpiryDecision.WAIT
+    assert decide(plan, keys[1], cutoff_s + delay_s + 1) == CheckedDecision.WAIT
 
 
 def test_invented_urls_neither_displace_other_pages_nor_fill_the_queue() -> None:
@@ -412,10 +407,10 @@ def test_invented_urls_neither_displace_other_pages_nor_fill_the_queue() -> None
 def test_checked_page_is_served_while_the_last_probe_is_recent_and_its_tokens_are_valid() -> None:
     plan = make_warm_plan([FRONT])
     recent_s = NOW_S + MISSED_MAX * PROBE_INTERVAL_S_MAX
-    assert decide(plan, FRONT, recent_s) == ExpiryDecision.SERVE
-    assert decide(plan, FRONT, recent_s + 1) == ExpiryDecision.BUDGET
+    assert decide(plan, FRONT, recent_s) == CheckedDecision.SERVE
+    assert decide(plan, FRONT, recent_s + 1) == CheckedDecision.BUDGET
     assert (
-        decide(plan, FRONT, NOW_S + PAGE_AGE_S_MAX + 1) == ExpiryDecision.BUDGET
+        decide(plan, FRONT, NOW_S + PAGE_AGE_S_MAX + 1) == CheckedDecision.BUDGET
     )  # It has the same limit.
 
 
@@ -424,7 +419,7 @@ def test_page_that_is_served_although_outdated_is_checked_first() -> None:
     plan = make_warm_plan(keys)
     record(plan, Fetched(FRONT, Outcome.CHANGED, has_new_assets=True), NOW_S + 1)
     decisions = [decide(plan, key, NOW_S + 2) for key in keys[1:]]
-    assert decisions == [ExpiryDecision.WAIT] * 4
+    assert decisions == [CheckedDecision.WAIT] * 4
     plan.record_view(View(keys[4], 1, is_stale=True), NOW_S + 2)
     assert pop_checks(plan, NOW_S + 2)[0].key == keys[4]
     assert [change.evidence for change in plan.changes] == ["assets"]
@@ -432,11 +427,11 @@ def test_page_that_is_served_although_outdated_is_checked_first() -> None:
 
 def test_checks_extend_neither_the_origins_ttl_nor_that_of_an_unstable_page() -> None:
     plan = make_warm_plan([FRONT])
-    assert decide(plan, FRONT, NOW_S + 1, has_origin_ttl=True) == ExpiryDecision.BUDGET
-    assert decide(plan, FRONT, NOW_S + 1) == ExpiryDecision.SERVE
+    assert decide(plan, FRONT, NOW_S + 1, has_origin_ttl=True) == CheckedDecision.BUDGET
+    assert decide(plan, FRONT, NOW_S + 1) == CheckedDecision.SERVE
     for second in range(1, 4):
         record(plan, Fetched(FRONT, Outcome.CHANGED), NOW_S + second)
-    assert decide(plan, FRONT, NOW_S + 9) == ExpiryDecision.BUDGET
+    assert decide(plan, FRONT, NOW_S + 9) == CheckedDecision.BUDGET
 
 
 def test_removed_files_outdate_all_pages_at_a_limited_rate() -> None:
@@ -465,4 +460,4 @@ def test_ttl_is_final_for_pages_with_varying_urls_and_for_pages_like_them() -> N
     for key, is_ttl_final in zip(keys[1:4], (True, True, False), strict=True):
         record(plan, Fetched(key, Outcome.UNCHANGED, is_ttl_final=is_ttl_final))
     decisions = [decide(plan, key, NOW_S + 1) for key in keys[2:]]
-    assert decisions == [ExpiryDecision.WAIT, ExpiryDecision.SERVE, ExpiryDecision.WAIT]
+    assert decisions == [CheckedDecision.WAIT, CheckedDecision.SERVE, CheckedDecision.WAIT]

@@ -1986,18 +1986,24 @@ export interface StaleBudget {
   requests: number;
   /** Requests that were served stale instead of waiting for the origin */
   served_stale: number;
-  /** Waiting time that the stale responses saved, each at its object's time to first byte */
+  /** Stale responses for pages that background checks keep current */
+  checked: number;
+  /** Waiting time that the other stale responses saved, each at its object's fetch time */
   saved_s: number;
   /** Stale responses that revalidation found unchanged */
   confirmed: number;
   /** Stale responses that revalidation found changed. The result of the remaining ones is unknown */
   outdated: number;
+  /** Page views among `requests` */
+  page_views: number;
+  /** Page views among `outdated`, plus an estimate of the pages that changed while a browser kept them as a prefetch */
+  outdated_page_views: number;
   site: string;
   /** Position among the `[[site.stale]]` rules, from 1; 0 for all other paths */
   rule: number;
   /** False if no budget is configured; the counters are then a projection */
   is_active: boolean;
-  /** At most one in this many responses may be outdated */
+  /** At most one in this many page views may be outdated, and of other responses too */
   one_in: number;
 }
 
@@ -2007,12 +2013,18 @@ export interface StaleTally {
   requests: number;
   /** Requests that were served stale instead of waiting for the origin */
   served_stale: number;
-  /** Waiting time that the stale responses saved, each at its object's time to first byte */
+  /** Stale responses for pages that background checks keep current */
+  checked: number;
+  /** Waiting time that the other stale responses saved, each at its object's fetch time */
   saved_s: number;
   /** Stale responses that revalidation found unchanged */
   confirmed: number;
   /** Stale responses that revalidation found changed. The result of the remaining ones is unknown */
   outdated: number;
+  /** Page views among `requests` */
+  page_views: number;
+  /** Page views among `outdated`, plus an estimate of the pages that changed while a browser kept them as a prefetch */
+  outdated_page_views: number;
 }
 
 /** The command line of a node. */

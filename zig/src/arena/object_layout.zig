@@ -4,7 +4,7 @@
 //! responses (`headers_304`), opaque metadata, and then the body or an extent table. A hit reads
 //! only two cache lines of header plus the key. Extents are resolved in slab/slab.zig.
 //!
-//! Once an object is LIVE, only its atomics change: freshness (after a 304), flags and links.
+//! Once an object is LIVE, only its atomics change: freshness, history, flags and links.
 //! To get a consistent view of a fill, load `state` (acquire) before `filled` and
 //! `bodyLength`. The length of a LIVE body is `filled`. A FILLING object is in no queue, so its
 //! links hold the declared length.
@@ -16,6 +16,7 @@ const std = @import("std");
 const wall_clock_offset = @import("../wall_clock_offset.zig");
 const size_class = @import("../size_class.zig");
 const Atomic = std.atomic.Value;
+const History = @import("change_history.zig").History;
 const Node = @import("../eviction/list.zig").Node;
 const Traits = @import("../eviction/miss_cost.zig").Traits;
 
@@ -134,7 +135,8 @@ pub const Object = extern struct {
     /// Together with the links, these two form an eviction/list.zig node.
     traits: Traits,
     frequency: u16,
-    padding: u16,
+    /// See `history`.
+    history_word: Atomic(u16),
     /// Flags in the low bits, status code in the high bits.
     code_word: Atomic(u16),
 
@@ -286,6 +288,14 @@ pub const Object = extern struct {
     /// Whether the object is a Vary marker, which lists the variants of a URL and is no response.
     pub fn isMarker(self: *const Object) bool {
         return self.flags() & flag_variants != 0;
+    }
+    /// Return what the revalidations of this response and of its earlier copies have shown.
+    pub fn history(self: *const Object) History {
+        if (!self.traits.kind.has_history) return .{};
+        return @bitCast(self.history_word.load(.monotonic));
+    }
+    pub fn setHistory(self: *Object, value: History) void {
+        self.history_word.store(@bitCast(value), .monotonic);
     }
     pub fn isRetained(self: *const Object) bool {
         return self.marks.load(.monotonic) & mark_retained != 0;

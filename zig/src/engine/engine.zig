@@ -359,6 +359,7 @@ pub const Engine = struct {
         self.shared.client_counts.deinit();
         self.shared.learned.deinit();
         self.shared.checked_pages.deinit();
+        self.shared.staleness.deinit();
         self.shared.published_urls.deinit();
         self.sites.deinit();
         self.credentials.deinit();

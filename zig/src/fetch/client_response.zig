@@ -18,7 +18,7 @@ const cache_entry = @import("storing/cache_entry.zig");
 const origin_response = @import("origin_response.zig");
 const origin_request = @import("origin_request.zig");
 const report = @import("report.zig");
-const staleness_budget = @import("learning/staleness_budget.zig");
+const revalidations = @import("learning/revalidations.zig");
 const slices = @import("slices/slices.zig");
 const forward_auth = @import("drivers/forward_auth.zig");
 const peer_client = @import("drivers/peer_client.zig");
@@ -187,7 +187,7 @@ pub fn sendStored(miss: *Miss, command: *Command, object: *Object, reason: Reaso
     report.recordResponse(miss, command, reason);
     advice_sampling.offerStored(miss, object);
     background.recordStored(miss, object);
-    staleness_budget.recordStored(&miss.staleness, &miss.input, object);
+    revalidations.recordStored(&miss.staleness, &miss.input, object);
     const is_fresh = object.expires() > loop.wall_s;
     if (is_fresh) loop.shared.cache_locks.forgetUncacheable(miss.cache.key, loop.now_ms);
     miss.releaseLock(if (is_fresh) .retry_lookup else .fetch_separately);

@@ -10,7 +10,7 @@ const lookup = @import("lookup.zig");
 const origin_request = @import("origin_request.zig");
 const routing = @import("routing.zig");
 const slices = @import("slices/slices.zig");
-const staleness_budget = @import("learning/staleness_budget.zig");
+const expiry = @import("learning/expiry.zig");
 const browser_prefetch = @import("../proxy/prediction/browser_prefetch.zig");
 const Blob = @import("../proxy/request_events.zig").Blob;
 const CacheRequest = @import("../rules/origin/request_rules.zig").CacheRequest;
@@ -32,10 +32,8 @@ pub const Result = struct {
     /// reject the request.
     status: u16 = 504,
     bypasses_cache: bool = false,
-    /// Whether the expired response might be served without waiting for a revalidation. The site's
-    /// background checks or its staleness budget (its allowance for stale responses) would decide
-    /// that.
-    may_use_budget: bool = false,
+    /// The decision about an expired response, which overrules `plan` if that is served.
+    expired: ?expiry.Decision = null,
     /// The conditional headers, such as If-None-Match, that a revalidation would send to the
     /// origin.
     validators: Headers = .{},
@@ -111,9 +109,10 @@ fn planFetch(
     };
     if (stale) |object| {
         var background = cache;
-        result.may_use_budget = plan.forward == .stale and
-            try staleness_budget.isEligible(input, scratch, object) and
-            try staleness_budget.canRevalidateInBackground(input, &background, scratch);
+        if (plan.forward == .stale) {
+            result.expired =
+                try expiry.decideForClient(input, &background, scratch, object, .prediction);
+        }
         const validators = try origin_request.listValidators(input, scratch, object, &found.meta);
         result.validators = try copyHeaders(scratch, validators);
         if (try failure.findHungOriginFallback(input, &cache, scratch, object)) |fallback| {

@@ -21,7 +21,8 @@ const request_rules = @import("../rules/origin/request_rules.zig");
 const background = @import("background.zig");
 const cache_entry = @import("storing/cache_entry.zig");
 const client_response = @import("client_response.zig");
-const staleness_budget = @import("learning/staleness_budget.zig");
+const expiry = @import("learning/expiry.zig");
+const revalidations = @import("learning/revalidations.zig");
 const failure = @import("failure.zig");
 const collapsing = @import("collapsing.zig");
 const slices = @import("slices/slices.zig");
@@ -32,7 +33,6 @@ const browser_prefetch = @import("../proxy/prediction/browser_prefetch.zig");
 const publishing = @import("drivers/publishing.zig");
 const reducing = @import("drivers/reducing.zig");
 const verifying = @import("drivers/verifying.zig");
-const topics = @import("messages/topics.zig");
 const Error = @import("state/error.zig").Error;
 const Input = @import("state/input.zig").Input;
 const Marker = @import("../http/caching/variant_placement.zig").Marker;
@@ -267,24 +267,15 @@ fn serve(
     });
 }
 
-/// Try to serve a response that has expired, without making the client wait for the origin. The
-/// site's background checks or its staleness budget (its allowance for stale responses) must permit
-/// that, which may need a query to Python. Returns true if the response was served or the query was
-/// sent, and false if the caller must revalidate it.
+/// Serve a response that has expired, and revalidate it in the background, if `expiry` allows
+/// that. Returns false if the client must wait for the origin.
 fn serveExpired(miss: *Miss, scratch: *Scratch, found: *const Found) Error!bool {
-    const object = found.object.?;
-    const action =
-        try staleness_budget.decide(&miss.staleness, &miss.input, &miss.cache, scratch, object);
-    const reason = switch (action) {
-        .revalidate => return false,
-        .query => {
-            const timeout_ms = miss.input.snapshot.settings.stale_reply_ms;
-            const key = try scratch.concat(&.{object.key()});
-            try miss.sendQuery(.{ .serve_stale = key }, timeout_ms, onBudgetReply);
-            return true;
-        },
-        .serve => |reason| reason,
-    };
+    const input, const object = .{ &miss.input, found.object.? };
+    const decision = try expiry.decideForClient(input, &miss.cache, scratch, object, .response);
+    const reason = decision.findStaleReason() orelse return false;
+    if (try input.snapshot.settings.stale_rules.find(scratch, object.key())) |limit| {
+        revalidations.countResponse(input, limit, object);
+    }
     background.revalidate(miss, object);
     if (found.marker) |marker| miss.loop().slab.touch(marker, .unknown);
     try client_response.sendCached(miss, scratch, found.object.?, .{
@@ -292,12 +283,6 @@ fn serveExpired(miss: *Miss, scratch: *Scratch, found: *const Found) Error!bool 
         .reason = reason,
     });
     return true;
-}
-
-fn onBudgetReply(miss: *Miss, scratch: *Scratch, reply: ?[]const u8) error{}!void {
-    const permission = topics.readReply(.serve_stale, reply, scratch.fixed.allocator());
-    staleness_budget.recordReply(&miss.staleness, &miss.input, permission);
-    miss.setTimer(0);
 }
 
 /// Try to serve a browser's prefetch from the expired response that is cached for normal requests,
@@ -313,15 +298,14 @@ fn serveExpiredToPrefetch(miss: *Miss, scratch: *Scratch) Error!bool {
 }
 
 /// Whether the request is a browser prefetch that the node's own speculation rules have caused.
-/// Such a request is served from the cache or declined, and never reaches an origin. See
+/// Such a request is served from the cache or declined, and is never forwarded to an origin. See
 /// proxy/prediction/browser_prefetch.zig.
 pub fn isSpeculative(input: *const Input) bool {
     return !input.is_background and browser_prefetch.isSpeculative(&input.snapshot.request);
 }
 
 /// Serve a browser's prefetch from the cache. Returns false if the cache has no suitable page, so
-/// that the prefetch must be declined. A miss that first waits for a checksum or for Python returns
-/// true.
+/// that the prefetch must be declined. A miss that first waits for a checksum returns true.
 fn serveSpeculative(miss: *Miss, scratch: *Scratch) Error!bool {
     const found, const decision = try findSpeculative(&miss.input, scratch) orelse return false;
     if (try verifying.mustWait(miss, found.object.?)) return true;
@@ -329,8 +313,16 @@ fn serveSpeculative(miss: *Miss, scratch: *Scratch) Error!bool {
         try serve(miss, scratch, &found, decision);
         return true;
     }
-    return decision.action == .revalidate and decision.forward == .stale and
-        try serveExpired(miss, scratch, &found);
+    if (decision.action != .revalidate or decision.forward != .stale) return false;
+    if (try serveExpired(miss, scratch, &found)) return true;
+    // The pointer is on the page's link, so a click would soon wait for this revalidation.
+    if (miss.input.snapshot.settings.has_staleness_budget and
+        try expiry.isEligible(&miss.input, scratch) and
+        miss.loop().shared.leases.tryTake(found.object.?.hash, miss.loop().now_ms))
+    {
+        background.revalidate(miss, found.object.?);
+    }
+    return false;
 }
 
 /// Return the cached page for a browser prefetch that the node's speculation rules have caused,
@@ -348,7 +340,7 @@ pub fn findSpeculative(input: *const Input, scratch: *Scratch) Scratch.Error!?De
 /// Whether a browser may keep a prefetched page: either the origin's TTL allows that, or the
 /// operator has let the staleness budget extend the TTLs of the whole site.
 pub fn mayBrowserKeep(input: *const Input, page: *const Object) bool {
-    return input.snapshot.settings.origin_ttl_budget == .all_paths or
+    return input.snapshot.settings.stale_rules.extends_all_origin_ttls or
         browser_prefetch.outlastsPrefetch(input.loop(), page);
 }
 

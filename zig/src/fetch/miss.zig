@@ -16,7 +16,7 @@ const memory_account = @import("../memory_account.zig");
 const peers_request = @import("peers/request.zig");
 const request_events = @import("../proxy/request_events.zig");
 const slices_module = @import("slices/slices.zig");
-const staleness_budget = @import("learning/staleness_budget.zig");
+const revalidations = @import("learning/revalidations.zig");
 const storing_image = @import("storing/image.zig");
 const teardown = @import("../downstream/teardown.zig");
 const tracing = @import("tracing.zig");
@@ -157,7 +157,7 @@ pub const Miss = struct {
     admission: Admission = .{},
     background: Background = .{},
     reduction: Reduction = .{},
-    staleness: staleness_budget.State = .{},
+    staleness: revalidations.State = .{},
     image: storing_image.Image = .{},
     peer: peers_request.State = .{},
     slices: slices_module.State = .{},
@@ -273,7 +273,7 @@ pub const Miss = struct {
         self.dequeue();
         self.cancelTimer();
         _ = self.takeQuery();
-        staleness_budget.finish(&self.staleness, .{
+        revalidations.finish(&self.staleness, .{
             .input = &self.input,
             .cache = &self.cache,
             .fetch = self.fetch,

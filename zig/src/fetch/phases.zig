@@ -32,7 +32,7 @@ const origin_response = @import("origin_response.zig");
 const passthrough = @import("passthrough.zig");
 const failure = @import("failure.zig");
 const removed_files = @import("removed_files.zig");
-const staleness_budget = @import("learning/staleness_budget.zig");
+const revalidations = @import("learning/revalidations.zig");
 const body_forwarding = @import("body_forwarding.zig");
 const collapsing = @import("collapsing.zig");
 const routing = @import("routing.zig");
@@ -111,7 +111,7 @@ fn lookUpCache(miss: *Miss, scratch: *Scratch) Error!void {
 fn startFetch(miss: *Miss, scratch: *Scratch) Error!void {
     miss.input.request.message.requests_per_s =
         try adaptive_ttl.findRequestRate(&miss.input, &miss.cache, scratch);
-    try staleness_budget.beginFetch(&miss.staleness, &miss.input, &miss.cache, scratch);
+    try revalidations.beginFetch(&miss.staleness, &miss.input, &miss.cache, scratch);
     publishing.recordStatement(&miss.input);
     try peering.begin(miss, scratch);
 }

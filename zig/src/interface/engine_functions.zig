@@ -11,6 +11,7 @@ const checked_pages = @import("../shared/checked_pages.zig");
 const cluster = @import("../shared/cluster.zig");
 const config_publish = @import("../engine/config_publish.zig");
 const engine_dry_run = @import("../engine/dry_run.zig");
+const expiry = @import("../fetch/learning/expiry.zig");
 const fetch_background = @import("../fetch/background.zig");
 const geo_database = @import("../net/geo_database.zig");
 const image_preloads = @import("../proxy/prediction/image_preloads.zig");
@@ -21,14 +22,17 @@ const peer_redirect_safety = @import("../rules/peer_redirect_safety.zig");
 const published_urls = @import("../shared/publishing/published_urls.zig");
 const purge = @import("../slab/purge/purge.zig");
 const site_table = @import("../rules/site_table.zig");
-const staleness_budget = @import("../fetch/learning/staleness_budget.zig");
+const revalidations = @import("../fetch/learning/revalidations.zig");
 const sys = @import("../sys.zig");
+const Account = @import("../shared/staleness/staleness_ledger.zig").Account;
+const Budget = @import("../shared/staleness/staleness_budget.zig").Budget;
 const Encoded = @import("../encoding.zig").Encoded;
 const Engine = @import("../engine/engine.zig").Engine;
 const Headers = @import("../http/headers.zig").Headers;
 const LockKey = @import("../shared/cache_lock.zig").Key;
 const writes = @import("../fetch/peers/writes.zig");
 const Scratch = @import("../http/scratch.zig").Scratch;
+const Settlement = @import("../fetch/messages/topics.zig").Settlement;
 const Selectors = @import("../slab/purge/purge_history.zig").Selectors;
 
 fn readNowMs() u64 {
@@ -384,20 +388,6 @@ pub fn is_outdated(engine: *Engine, key: []const u8) bool {
     return engine.shared.checked_pages.isOutdated(object, readNow());
 }
 
-/// Return how a client's request for the response with this key would be decided, if it had expired
-/// at the Unix time `at_s`.
-pub fn decide_on_expired(engine: *Engine, key: []const u8, at_s: u64) checked_pages.Decision {
-    const slab = engine.slab;
-    const object = object_registration.acquire(slab, key, false) orelse return .wait;
-    defer slab.unpin(object);
-    if (!staleness_budget.isUsable(slab, &engine.shared, object)) return .wait;
-    var buffer: [32 << 10]u8 = undefined;
-    var scratch = Scratch.init(&buffer);
-    if (!(staleness_budget.coversAsStored(&scratch, object) catch false)) return .wait;
-    const request = staleness_budget.describeRequest(object, at_s);
-    return engine.shared.checked_pages.decide(request, readNow());
-}
-
 /// Return the number of expired responses that were served because checks keep them current.
 pub fn count_checked_views(engine: *Engine) u64 {
     return engine.shared.checked_pages.served_count.load(.monotonic);
@@ -406,4 +396,85 @@ pub fn count_checked_views(engine: *Engine) u64 {
 /// Return the time that the origin had taken for the responses of `count_checked_views`.
 pub fn sum_checked_fetch_us(engine: *Engine) u64 {
     return engine.shared.checked_pages.saved_us.load(.monotonic);
+}
+
+// ---------------------------------------------------------------- staleness budgets
+
+/// Return how a client's request for the response with this key would be decided at the Unix time
+/// `at_s`. `authority` is that of the key.
+pub fn decide_on_expired(
+    engine: *Engine,
+    scratch: *Scratch,
+    authority: []const u8,
+    key: []const u8,
+    at_s: u64,
+) !expiry.Action {
+    const host = engine.sites.current.load(.monotonic).findHost(authority);
+    const node = expiry.Node{
+        .slab = engine.slab,
+        .shared = &engine.shared,
+        .settings = host.fetch_settings.load(.acquire) orelse return .wait,
+        .now = readNow(),
+    };
+    const object = object_registration.acquire(engine.slab, key, false) orelse return .wait;
+    defer engine.slab.unpin(object);
+    return (try expiry.decide(node, scratch, object, at_s, .prediction)).action;
+}
+
+/// Add the tokens for `count` responses to a staleness budget.
+pub fn refill_staleness_budget(engine: *Engine, account: Account, count: f64) void {
+    const ledger = &engine.shared.staleness;
+    ledger.mutex.lock();
+    defer ledger.mutex.unlock();
+    (ledger.open(account) orelse return).refill(count, readNowMs());
+}
+
+const UsedBudget = struct { account: Account, state: Budget };
+
+/// Return the staleness budgets that have been used.
+pub fn list_staleness_budgets(engine: *Engine, scratch: *Scratch) ![]const UsedBudget {
+    const ledger = &engine.shared.staleness;
+    ledger.mutex.lock();
+    defer ledger.mutex.unlock();
+    const used = try scratch.alloc(UsedBudget, ledger.budgets.count());
+    for (used, ledger.budgets.keys(), ledger.budgets.values()) |*each, account, state| {
+        each.* = .{ .account = account, .state = state };
+    }
+    return used;
+}
+
+/// Forget the staleness budget of a rule that no longer exists.
+pub fn remove_staleness_budget(engine: *Engine, account: Account) void {
+    const ledger = &engine.shared.staleness;
+    ledger.mutex.lock();
+    defer ledger.mutex.unlock();
+    _ = ledger.budgets.swapRemove(account);
+}
+
+/// Apply the result of comparing two versions of a page. `handle` is that of the new one.
+pub fn settle_revalidation(
+    engine: *Engine,
+    settlement: Settlement,
+    handle: u64,
+    is_changed: bool,
+) void {
+    const current = engine.slab.pinHandle(handle);
+    defer if (current) |object| engine.slab.unpin(object);
+    revalidations.settle(&engine.shared.staleness, engine.slab, settlement, current, is_changed);
+}
+
+/// Set the learned factor for a cached response's risk of a change. Its later copies inherit it.
+pub fn set_risk_correction(engine: *Engine, handle: u64, factor: f64) void {
+    const object = engine.slab.pinHandle(handle) orelse return;
+    defer engine.slab.unpin(object);
+    if (!engine.slab.arena.probe.isWritable() or object.state() != .live) return;
+    object.setHistory(object.history().withCorrection(factor));
+}
+
+/// Set whether the factors of `set_risk_correction` apply.
+pub fn use_risk_corrections(engine: *Engine, is_on: bool) void {
+    const ledger = &engine.shared.staleness;
+    ledger.mutex.lock();
+    defer ledger.mutex.unlock();
+    ledger.uses_corrections = is_on;
 }

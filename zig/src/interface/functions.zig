@@ -25,7 +25,6 @@ const request_rules = @import("../rules/origin/request_rules.zig");
 const s3 = @import("../upstream/s3.zig");
 const sensitive_urls = @import("../rules/sensitive_urls.zig");
 const sharing = @import("../http/caching/sharing.zig");
-const staleness_budget = @import("../fetch/learning/staleness_budget.zig");
 const tags = @import("../http/caching/tags.zig");
 const trace_context = @import("../http/trace_context.zig");
 const trial_handshake = @import("../tls/trial_handshake.zig");
@@ -41,8 +40,6 @@ const Scratch = @import("../http/scratch.zig").Scratch;
 
 pub const build_reply = caching_reply.build;
 pub const collapse_key = request_rules.collapseKey;
-pub const is_eligible_for_staleness_budget = staleness_budget.coversResponse;
-pub const has_origin_ttl = metadata.hasOriginTtl;
 pub const is_static_type = sharing.isStaticType;
 pub const has_csp_nonce = content_security.hasNonce;
 pub const list_causes = causes.list;

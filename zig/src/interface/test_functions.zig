@@ -3,6 +3,9 @@
 //! Their Python signatures are generated into tests/support, so the product cannot depend on them.
 
 const std = @import("std");
+const staleness_budget = @import("../shared/staleness/staleness_budget.zig");
+const Budget = staleness_budget.Budget;
+const History = @import("../arena/change_history.zig").History;
 const cache_control = @import("../http/caching/cache_control.zig");
 const evaluation = @import("../http/caching/evaluation.zig");
 const forwarding = @import("../http/proxying/forwarding.zig");
@@ -164,4 +167,47 @@ pub fn accept_site_options(options: SiteOptions) void {
 /// Make the engine shed optional work for a time, as it does when it is saturated.
 pub fn set_saturated(engine: *Engine, duration_ms: u32) void {
     engine.shared.saturation.begin(sys.monotonicMicroseconds() / std.time.us_per_ms, duration_ms);
+}
+
+// -- The staleness budget, for simulations. Each function returns the new state.
+
+pub fn refill_budget(budget: Budget, count: f64, now_ms: u64) Budget {
+    var result = budget;
+    result.refill(count, now_ms);
+    return result;
+}
+
+/// Returns null without evidence, so that the client waits.
+pub fn assess_copy(
+    budget: Budget,
+    copy: staleness_budget.Copy,
+    age_s: f64,
+) ?staleness_budget.Outlook {
+    return if (budget.hasEvidence(copy)) budget.assess(copy, age_s) else null;
+}
+
+pub fn prepay_budget(budget: Budget, fetch_s: f64) Budget {
+    var result = budget;
+    result.prepay(fetch_s);
+    return result;
+}
+
+pub fn settle_budget(
+    budget: Budget,
+    charges: staleness_budget.Charges,
+    age_s: u32,
+    is_changed: bool,
+) Budget {
+    var result = budget;
+    result.settle(charges, is_changed);
+    result.learn(age_s, is_changed);
+    return result;
+}
+
+pub fn extend_history(history: u16, age_s: u32, is_changed: bool, seed: u64) u16 {
+    return @bitCast(@as(History, @bitCast(history)).add(age_s, is_changed, seed));
+}
+
+pub fn correct_history(history: u16, factor: f64) u16 {
+    return @bitCast(@as(History, @bitCast(history)).withCorrection(factor));
 }

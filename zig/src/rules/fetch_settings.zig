@@ -7,6 +7,7 @@
 const std = @import("std");
 const Pattern = @import("wildcard.zig").Pattern;
 const Policy = @import("../http/caching/types.zig").Policy;
+const StaleRules = @import("origin/stale_rules.zig").StaleRules;
 
 pub const FetchSettings = struct {
     /// The site's own origins, then those of each route and each authentication server.
@@ -30,20 +31,20 @@ pub const FetchSettings = struct {
     is_behind_proxies: bool,
     /// Whether heuristic lifetimes depend on request rates (fetch/learning/adaptive_ttl.zig).
     has_adaptive_ttl: bool,
-    /// Whether Python decides about expired objects, and learns from every fetch.
+    /// Whether one of `stale_rules` is active.
     has_staleness_budget: bool,
-    /// Where that budget also extends a TTL that the origin has stated.
-    origin_ttl_budget: OriginTtlBudget,
-    /// How long a request waits for the decision of the staleness budget.
-    stale_reply_ms: u64,
+    stale_rules: StaleRules,
     /// Whether background checks watch the site. shared/checked_pages.zig then applies.
     has_checks: bool,
     /// Limit on the node's cache fills in progress.
     fills_max: u32,
     background_slots: BackgroundSlots,
-};
 
-pub const OriginTtlBudget = enum { none, some_paths, all_paths };
+    /// Whether the site's staleness budget or its background checks need the results of fetches.
+    pub fn comparesFetches(self: *const FetchSettings) bool {
+        return self.has_staleness_budget or self.has_checks;
+    }
+};
 
 /// How many more background revalidations a site may start. Python sends the limit.
 const BackgroundSlots = struct {

@@ -20,8 +20,6 @@ pub const LearnedValues = struct {
     hit_counts: Table = .{},
     /// The request targets of pending ACME HTTP-01 challenges, from neuro/edge/engine_fetches.py.
     acme_targets: Table = .{},
-    /// The expired objects that Python may have charged to a staleness budget.
-    stale_queries: HandleSet = .{},
     /// The expired objects that must not be served until a revalidation has confirmed them.
     withheld: HandleSet = .{},
     /// The speculation rules of pages (fetch/drivers/speculation_rules.zig).
@@ -45,8 +43,8 @@ pub const LearnedValues = struct {
 };
 
 /// A lock-free, set-associative set of slab handles or other numbers above 0. In a full bucket, a
-/// new member replaces another. Each member that is lost can cost a token of a staleness budget or
-/// a stale response, or let one preload count as a normal request.
+/// new member replaces another. Each member that is lost can cause a stale response, or
+/// let one preload count as a normal request.
 const HandleSet = struct {
     const ways = 8;
 

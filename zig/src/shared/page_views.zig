@@ -8,7 +8,11 @@ const Request = @import("../http/request_semantics.zig").Request;
 
 /// Mark the access record of a response with an HTML page, if it is a page view.
 pub fn mark(access: *abi_types.Access, request: *const Request) void {
-    if (request.method != .get or request.is_object_api or request.has(.purpose)) return;
-    if (request.has_session_cookie or request.has(.authorization)) return;
-    access.flags |= abi_types.AccessFlag.page_view;
+    if (mayBeView(request)) access.flags |= abi_types.AccessFlag.page_view;
+}
+
+/// Whether a request is an anonymous GET for a site, and no prefetch.
+pub fn mayBeView(request: *const Request) bool {
+    if (request.method != .get or request.is_object_api or request.has(.purpose)) return false;
+    return !request.has_session_cookie and !request.has(.authorization);
 }

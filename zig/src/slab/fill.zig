@@ -212,6 +212,8 @@ fn writeHead(slab: *Slab, object: *Object, spec: *const Spec, class: u8, is_inli
     object.owner = spec.owner;
     object.saved_hits = 0;
     object.traits = spec.traits;
+    object.traits.kind.has_history = true;
+    object.setHistory(.{});
     object.frequency = 0;
     object.size_class = class;
     slab.usageOf(object).setRecent(slab.eviction.policy.clock.stamp(0));

@@ -8,7 +8,7 @@ from functools import partial
 from time import monotonic
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from neuro.abi import topics
+from neuro.abi import calls, topics
 from neuro.abi.records import FetchReport, Finding
 from neuro.features.freshness.comparison.page_comparer import Fetch, PageTraits
 from neuro.features.freshness.stored_copies import remove_other_variants
@@ -67,7 +67,12 @@ class FetchResults:
             self._comparer.submit(Fetch(site.rules.title, site.has_checks, key, report, publish))
 
     def _publish(self, site: Site, key: bytes, report: FetchReport, traits: PageTraits) -> None:
-        if site.has_checks and report.finding == Finding.CHANGED:
+        is_changed = report.finding == Finding.CHANGED
+        if report.settlement is not None:
+            calls.settle_revalidation(
+                self._edge.engine, report.settlement, report.handle, is_changed=is_changed
+            )
+        if site.has_checks and is_changed:
             remove_other_variants(self._edge.store.slab, report.handle)
         delay_s = monotonic() - report.ended_us / US_PER_S
         ended_s = self._edge.clock.wall_ms() / 1_000 - delay_s

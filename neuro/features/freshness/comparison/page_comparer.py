@@ -241,7 +241,10 @@ class PageComparer(Service):
     async def _compare(self, job: _Job) -> Comparison | None:
         is_late = monotonic() > job.queued_s + QUEUE_TIMEOUT_S
         is_overloaded = self._cpu.get_load().level == Level.OVERLOAD
-        if not job.fetch.report.is_check and (is_late or is_overloaded):
+        report = job.fetch.report
+        # Without a comparison, the views of the old copy would cost the staleness budget.
+        was_served_stale = report.settlement is not None and any(report.settlement.charges)
+        if not report.is_check and (is_late or (is_overloaded and not was_served_stale)):
             return None
         try:
             result = await self._parser.run_task("compare", job.bodies, *job.arguments)

@@ -78,13 +78,6 @@ CRAWLER_DEMAND: Final = 0.1
 checked for changes. A person's view has the weight 1.
 """
 HALF_LIFE_S: Final = 7 * 86_400
-UNCHECKED_RISK_MAX: Final = 0.02
-"""On a site with too many pages to keep them all checked for changes, the checks allow serving a
-page after its TTL only while the probability that it has changed is below this value.
-
-If pages change once a day, that is the first 29 minutes after the fetch. For an older copy, the
-site's limit on the share of outdated responses (its staleness budget) decides.
-"""
 UNSTABLE_CHANGES: Final = 3
 """If a page differs at this many background fetches in a row, it is assumed to change by itself, as
 with a random teaser. Its differences then no longer count as edits.
@@ -621,18 +614,6 @@ class Pages:
         self._final_counts[page.is_ttl_final] -= 1
         self._final_counts[is_final] += 1
         page.is_ttl_final = is_final
-
-    def find_age_s_max(self) -> float:
-        """Return the greatest age at which a page that is checked for changes in the background may
-        still be served after its TTL.
-        """
-        if not self.is_partial:
-            return PAGE_AGE_S_MAX
-        # Such a site is too large to keep checked, so only a limit on a copy's age bounds the risk
-        # that it is outdated.
-        any_page = CachedCopy.from_key(self.front_key, PAGE, 0, CHECK_INTERVAL_S_MIN)
-        all_pages, *_ = self._rates.list_levels(any_page)
-        return min(PAGE_AGE_S_MAX, UNCHECKED_RISK_MAX / all_pages.rate)
 
     def update_record(self, page: Page) -> None:
         """Encode a page's entry in the list that tells each node's proxy engine which cached pages

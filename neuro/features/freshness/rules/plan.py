@@ -17,6 +17,7 @@ from itertools import islice
 from math import inf
 from typing import TYPE_CHECKING, Final, Protocol
 
+from neuro.engine.cache.change_rates import PAGE_AGE_S_MAX
 from neuro.engine.checked_pages import CheckedList, to_ms
 from neuro.features.freshness.messages import CHANGES_MAX, Order, Outcome
 from neuro.features.freshness.rules.cutoffs import Cutoffs
@@ -700,7 +701,8 @@ class SitePlan:
             checked_until_ms=to_ms(self.probes.recent_until_s),
             pages_cutoff_ms=to_ms(self.pages.cutoffs.pages_s),
             files_cutoff_ms=to_ms(self.pages.cutoffs.files_s),
-            age_s_max=int(self.pages.find_age_s_max()),
+            # The checks cannot keep up with a site that is too large for their table.
+            age_s_max=0 if self.pages.is_partial else PAGE_AGE_S_MAX,
             is_ttl_mostly_final=self.pages.is_ttl_mostly_final,
             is_change_applied=is_change_applied,
             pages=b"".join([page.record for page in pages]),

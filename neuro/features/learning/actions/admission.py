@@ -172,17 +172,19 @@ class Admission:
         """Whether to prefetch an object that is used with probability `p` while it is fresh."""
         return _reaches(p, self.compute_price(key, size_bytes, "prefetch"))
 
-    def meets_listed_price(self, key: bytes, p: float) -> bool:
-        """Whether to prefetch a page of the sitemap that one visitor opens with probability `p`.
+    def compute_listed_p_min(self, key: bytes, *, fills_unused_space: bool) -> float:
+        """Return the probability of use from which a page of this key's sitemap is prefetched.
 
-        Such a page needs a lower probability than other URLs. The node would fetch all pages of the
-        sitemap anyway if it could, and the page stays cached for later visitors even if this one
-        does not open it. Any probability therefore suffices while the site's prefetch budget is
-        full. The required odds rise exponentially as that budget drains.
+        The node would fetch all of those pages anyway if it could. One that fills unused space
+        stays cached for later visitors, so any probability suffices while the site's prefetch
+        budget is full. The required odds rise exponentially as that budget drains.
         """
         if "prefetch" in self.disabled or (budget := self._open_budget(key)) is None:
-            return False
-        return _reaches(p, _compute_budget_price(budget.prefetch_fill) - THRESHOLD_MIN)
+            return inf
+        odds = self.compute_threshold(budget.prefetch_fill)
+        if fills_unused_space:
+            odds = _compute_budget_price(budget.prefetch_fill) - THRESHOLD_MIN
+        return odds / (1 + odds)
 
     def meets_lowest_price(self, p: float, size_bytes: int) -> bool:
         """Whether an object that is used with probability `p` would be prefetched if the prefetch

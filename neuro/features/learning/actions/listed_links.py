@@ -1,4 +1,4 @@
-"""Proposes prefetches of the uncached pages that a viewed page links to, if the sitemap lists them.
+"""Proposes to fetch or refresh the pages that a viewed page links to, if the sitemap lists them.
 
 This matters if the node cannot keep all pages of a sitemap cached, because the origin is too slow
 or the cache too small. A link alone never permits a request, because it may be an action, such as a
@@ -20,12 +20,12 @@ from neuro.engine.cache.key import primary_of
 from neuro.engine.cpu_budget import Level
 from neuro.features.learning.actions.owner_relay import Offer
 from neuro.features.learning.candidates.page_reader import COUNTED_LINKS_MAX
+from neuro.util.bounded_table import BoundedTable
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Container, Iterator
 
     from neuro.features.learning.actions.scheduler import PrefetchScheduler
-    from neuro.features.learning.candidates.page_reader import Links
     from neuro.features.learning.predictor import Predictor
     from neuro.native import Slab, Url
 
@@ -33,13 +33,12 @@ VIEWS_MAX: Final = 32
 """The number of page views whose links are ranked for prefetching in one round of the prediction
 loop. If there are more views, the oldest are dropped.
 """
+COVERED_MAX: Final = 4_096
 _VIEW_FLAGS: Final = AccessFlag.PAGE_VIEW | AccessFlag.OPEN
 
 
 class ListedLinks:
-    """Collects page views, and proposes to prefetch the uncached sitemap pages that they link
-    to.
-    """
+    """Collects page views, and proposes to prefetch the sitemap pages that they link to."""
 
     def __init__(
         self,
@@ -62,6 +61,8 @@ class ListedLinks:
         """The page views whose links have yet to be ranked for prefetching, as pairs of the page's
         cache handle and the client.
         """
+        self._covered_s: BoundedTable[int, float] = BoundedTable(COVERED_MAX)
+        """The Unix time until which a page need not be proposed again, by the hash of its key."""
 
     def record_accesses(self, block: bytes) -> None:
         """Queue the page views in a block of access log records, so that the links of those pages
@@ -73,10 +74,10 @@ class ListedLinks:
                 self._views.append((handle, client))
 
     def offer_links(self) -> Iterator[None]:
-        """Propose prefetches of the uncached sitemap pages that the recently viewed pages link to.
+        """Propose prefetches of the sitemap pages that the recently viewed pages link to.
 
-        GPT-2 gives each link its probability of a click. Yields after each step, so that other work
-        can run.
+        GPT-2 gives each link its probability of a click, and the scheduler weighs that with the
+        state of the cache. Yields after each step, so that other work can run.
         """
         predictor = self._predictor
         clients = dict(self._views)
@@ -93,18 +94,19 @@ class ListedLinks:
                 retry = partial(self._views.append, (handle, client))
                 predictor.documents.call_when_parsed(handle, retry)
                 continue
-            missing = self._list_missing(links, listing)
-            for key in missing:  # Only known URLs are ranked.
+            listed = {key for key in links.list_first(COUNTED_LINKS_MAX) if key in listing}
+            for key in listed:  # Only known URLs are ranked.
                 predictor.objects.add(key, is_document=True, is_listed=True)
-            if missing and (pages := predictor.navigation.predict_pages([page.key_hash], True)):
-                found.append((page, client, missing, pages))
+            if listed and (pages := predictor.navigation.predict_pages([page.key_hash], True)):
+                found.append((page, client, listed, pages))
         yield from predictor.model.predict_in_steps([pages for *_, pages in found])
-        for page, client, missing, pages in found:
+        for page, client, listed, pages in found:
             headers = predictor.objects.variants.get_headers(page.variant)
-            for url, p in pages.rank():
-                if url.key in missing:
+            now_s = self._scheduler.get_now_s()
+            for url, p in pages.rank(self._scheduler.compute_listed_p_min(page.key)):
+                if url.key in listed and self._covered_s.get(url.key_hash, 0) <= now_s:
                     offer = Offer(url.key, p, url.size_bytes, client, "links", headers)
-                    self._scheduler.consider(offer)
+                    self._covered_s[url.key_hash] = self._scheduler.consider(offer)
             yield
 
     def _find_page(self, handle: int) -> Url | None:
@@ -114,12 +116,3 @@ class ListedLinks:
         key = primary_of(pinned.key)
         pinned.release()
         return self._predictor.objects.find(key)
-
-    def _list_missing(self, links: Links, listing: Container[bytes]) -> set[bytes]:
-        uncached = (key for key in links.list_first(COUNTED_LINKS_MAX) if not self._is_cached(key))
-        return {key for key in uncached if key in listing}
-
-    def _is_cached(self, key: bytes) -> bool:
-        if (pinned := self._slab.acquire(key, touch=False)) is not None:
-            pinned.release()
-        return pinned is not None

@@ -123,6 +123,7 @@ class PrefetchScheduler(Service):
         window, and that have not avoided a miss.
         """
         self._counted_s = 0.0
+        self._has_been_full = False
         self._client_limited_count = 0
         self.is_stopped = False
         self.apply_settings(settings.parameters)
@@ -201,6 +202,7 @@ class PrefetchScheduler(Service):
         await run_in_slices(self._tick_in_steps(), self._cpu)
 
     def _tick_in_steps(self) -> Iterator[None]:
+        self._has_been_full = bool(self._slab.eviction()["has_been_full"])
         yield from self.relay.flush()
         requests, size_bytes = self.hit_counters.take_totals()
         if requests:
@@ -255,6 +257,13 @@ class PrefetchScheduler(Service):
             return 0
         if (until_s := self._find_covered_s(offer)) or self.relay.find_owner(offer.key):
             return until_s
+        found = self.fetcher.peek_public(offer.key, offer.headers, is_listed=offer.is_listed)
+        if found is None or not found.fetch_gain:
+            return 0
+        # A copy that would be served stale is worth only the risk that a fetch removes.
+        offer = offer._replace(p=found.fetch_gain * offer.p)
+        if not self._meets_price(offer, is_cached=bool(found.handle)):
+            return 0
         self._start_client_window()
         if self._unused_counts[offer.client] >= CLIENT_FETCHES_MAX:
             self._client_limited_count += 1
@@ -269,9 +278,15 @@ class PrefetchScheduler(Service):
         self.sender.prefetch(offer.key, job, offer.p, WAIT_S)
         return 0
 
-    def _meets_price(self, offer: Offer) -> bool:
+    def compute_listed_p_min(self, key: bytes, *, is_cached: bool = False) -> float:
+        """Return the probability of use from which a page of this key's sitemap is prefetched."""
+        return self.admission.compute_listed_p_min(
+            key, fills_unused_space=not (is_cached or self._has_been_full)
+        )
+
+    def _meets_price(self, offer: Offer, *, is_cached: bool = False) -> bool:
         if offer.is_listed:
-            return self.admission.meets_listed_price(offer.key, offer.p)
+            return offer.p >= self.compute_listed_p_min(offer.key, is_cached=is_cached)
         return self.admission.meets_price(offer.key, offer.p, offer.size_bytes)
 
     def _find_covered_s(self, offer: Offer) -> float:

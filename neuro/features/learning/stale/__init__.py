@@ -1,9 +1,10 @@
-"""The staleness budget: serving expired objects without a wait, as long as few have changed.
+"""Python's part in serving expired responses without a wait.
 
-A stale response is *outdated* if its revalidation finds that the content has changed. The budget
-limits the share of such responses, for example to 1 in 1,000.
+The engine decides about each request by itself (zig/src/fetch/learning/expiry.zig). Its *staleness
+budget* limits the share of *outdated* responses, those that were served after their TTL although
+their content had changed.
 
-`budget` enforces the limit and decides which objects to serve stale. `change_history` computes the
-inputs of its learned policy. `budget_pool` shares the limit between the nodes of a cluster.
-`serve_stale` connects them to requests and revalidations.
+`budgets` adds the tokens for cache hits to those budgets, and reports their state.
+`duration_policy` corrects the engine's estimate of each copy's risk with PPO, from the inputs that
+`change_history` computes.
 """

@@ -33,9 +33,10 @@ class StaleTally(TypedDict):
         "Requests that were served stale instead of waiting for the origin",
         _STALE_RESPONSES.series("served"),
     ]
+    checked: Annotated[int, "Stale responses for pages that background checks keep current"]
     saved_s: Annotated[
         float,
-        "Waiting time that the stale responses saved, each at its object's time to first byte",
+        "Waiting time that the other stale responses saved, each at its object's fetch time",
     ]
     confirmed: Annotated[
         int,
@@ -47,6 +48,12 @@ class StaleTally(TypedDict):
         "Stale responses that revalidation found changed. The result of the remaining ones "
         "is unknown",
         _STALE_RESPONSES.series("outdated"),
+    ]
+    page_views: Annotated[int, "Page views among `requests`"]
+    outdated_page_views: Annotated[
+        float,
+        "Page views among `outdated`, plus an estimate of the pages that changed while a browser "
+        "kept them as a prefetch",
     ]
 
 
@@ -61,7 +68,9 @@ class StaleBudget(StaleTally):
     is_active: Annotated[
         bool, "False if no budget is configured; the counters are then a projection"
     ]
-    one_in: Annotated[int, "At most one in this many responses may be outdated"]
+    one_in: Annotated[
+        int, "At most one in this many page views may be outdated, and of other responses too"
+    ]
 
 
 class Stale(TypedDict):

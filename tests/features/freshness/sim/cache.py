@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from neuro.abi import topics
 from neuro.abi.constants import AccessFlag, Outcome
-from neuro.abi.records import ExpiryDecision, FetchOutcome, FetchReport, Finding
+from neuro.abi.records import FetchOutcome, FetchReport, Finding
 from neuro.engine.access_log_feed import RECORD
 from neuro.engine.background_fetches import FetchResult
 from neuro.engine.cache import EntryMeta
@@ -24,7 +24,7 @@ from neuro.engine.cache.http_messages import VARIANTS
 from neuro.engine.cache.key import primary_of, variant_key
 from neuro.engine.checked_pages import CheckedList, hash_variant
 from neuro.util.key_parts import split_key
-from tests.features.freshness.engine_model import Copy, decide, is_outdated
+from tests.features.freshness.engine_model import CheckedDecision, Copy, decide, is_outdated
 from tests.features.freshness.sim.origin import FILES, TRANSLATION, Response, Url
 from tests.features.freshness.sim.scenario import DAY_S
 from tests.support.virtual_loop import START_S
@@ -248,17 +248,17 @@ class Engine:
         copy = self._describe_copy(stored)
         site_id = self._find_site_id(stored.key)
         decision = decide(self._lists[site_id], copy, now_s)
-        if decision == ExpiryDecision.SERVE and self._slab.is_frozen:
-            decision = ExpiryDecision.BUDGET
+        if decision == CheckedDecision.SERVE and self._slab.is_frozen:
+            decision = CheckedDecision.BUDGET
         has_stale_period = self._world.scenario.cache_control == "stale-while-revalidate"
         is_in_stale_period = has_stale_period and self._world.wall_s() < stored.expires + DAY_S
         if is_in_stale_period and not self._is_outdated(stored):
-            decision = ExpiryDecision.SERVE
+            decision = CheckedDecision.SERVE
         # The worst case of a recipe's budget serves every response whose TTL a rule has supplied.
         has_budget = self._world.scenario.has_staleness_budget and self._node.is_running
         has_budget = has_budget and not copy.has_origin_ttl
-        is_served = decision == ExpiryDecision.SERVE or (
-            decision == ExpiryDecision.BUDGET and has_budget
+        is_served = decision == CheckedDecision.SERVE or (
+            decision == CheckedDecision.BUDGET and has_budget
         )
         if is_served:
             self._node.spawn(self._fetch_once(stored.key))
@@ -381,13 +381,11 @@ class Engine:
             finding=finding,
             ended_us=int(now_s * _US_PER_S),
             weight=1,
-            has_waited=False,
             first_byte_us=int((now_s - started_s) * _US_PER_S),
             handle=0 if stored is None else stored.handle,
             is_from_peer=False,
             is_background=is_check,
             is_check=is_check,
-            is_covered=True,
             is_purged=False,
             previous_handle=0 if previous is None else previous.handle,
             born_s=0 if previous is None else previous.born,

@@ -17,6 +17,7 @@ from hypothesis import strategies as st
 
 from neuro.edge.peers.settings import LEARNED_BYTES_MAX
 from tests.edge.access.configured_edge import open_edge
+from tests.features.learning.stale.edge_budget import count, record_revalidation
 from tests.support.edge import Edge, StartEdge, poll_until
 from tests.support.parsing import parse_page
 from tests.support.peer_cluster import PATIENT, run_cluster
@@ -328,6 +329,21 @@ def set_lifetime(edge: Edge, key: bytes, born_s: float, expires_s: float) -> Non
     assert stored is not None
     stored.refresh(int(born_s), int(expires_s), 0, 0)
     stored.release()
+
+
+@pytest.mark.slow
+async def test_browser_prefetches_at_once_only_what_the_staleness_budget_pays_for(
+    origin: ScriptedOrigin, start_edge: StartEdge
+) -> None:
+    site = read_site('predictive_delivery = true\nstale = [{ outdated_max = "1/200" }]')
+    async with start_edge(origin.url, prediction=GENEROUS, rules=site) as edge:
+        await cache_linked_pages(origin, edge)
+        record_revalidation(edge, age_s=3_600, is_changed=True)
+        assert await wait_for_prediction(edge, b"/") == ["/b"]
+        assert 0 < count(edge)["outdated_page_views"] < 1
+        for _ in range(50):
+            record_revalidation(edge, age_s=60, is_changed=True)
+        assert await get_rules(edge, 1, b"/") == {"moderate": ["/b"]}
 
 
 @pytest.mark.slow

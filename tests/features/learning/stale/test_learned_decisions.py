@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import time
+from functools import partial
 from random import Random
 from typing import TYPE_CHECKING
 
@@ -17,8 +18,10 @@ from tests.features.learning.stale.edge_budget import STALE_DETAIL, count, fill_
 from tests.features.learning.stale.simulated_site import PAGES, Site
 from tests.support.edge import MIB, Edge, run_edge
 from tests.support.scripted_origin import OriginRequest, ScriptedOrigin
+from tests.support.waiting import wait_for
 
 if TYPE_CHECKING:
+    from neuro.features.freshness.comparison.fetch_results import FetchedObject
     from neuro.features.learning.ppo.learner import Decision
 
 EXPIRED = (
@@ -47,17 +50,28 @@ def set_mode(edge: Edge, decision: Decision, mode: Mode) -> Learner:
     return learner
 
 
+def has_reported(reports: list[FetchedObject], count: int) -> bool:
+    return sum(b"?" in each.key for each in reports) >= count
+
+
 async def browse_shop(origin: ScriptedOrigin, mode: Mode) -> tuple[int, Learner]:
     """Each URL is requested twice. Search results always change, and articles never do."""
     async with run_edge(origin.url, outdated_one_in=100) as edge:
         learner = set_mode(edge, DURATION, mode)
-        await fill_budget(edge, origin, 1_000)
+        reports: list[FetchedObject] = []
+        edge.service.freshness.results.listeners.append(reports.append)
         stale = 0
-        for first, last in ((0, 150), (150, 200)):
+        for first, last in ((0, 50), (50, 100), (100, 120)):  # The engine reports 512 fetches.
+            await fill_budget(edge, origin, 500)
             paths = [
                 b"/%b=%d" % (name, n) for n in range(first, last) for name in (b"a?id", b"s?q")
             ]
-            stale = await count_stale(edge, [path for path in paths for _ in range(2)])
+            reported_count = 4 * first
+            await count_stale(edge, paths)
+            # Each report stores a correction with its copy.
+            await wait_for(partial(has_reported, reports, reported_count + len(paths)))
+            stale = await count_stale(edge, paths)
+            await wait_for(partial(has_reported, reports, reported_count + 2 * len(paths)))
         assert count(edge)["outdated"] <= count(edge)["requests"] / 100
         return stale, learner
 
@@ -72,9 +86,9 @@ async def test_learned_policy_serves_stale_what_never_changes(origin: ScriptedOr
 
     stale, learner = await browse_shop(origin, "auto")
     status = learner.status()
-    assert (status.policy, status.updates) == ("learned", 400 // 64)
+    assert status.policy == "learned"
     assert learner.network.get_weights() != Learner(DURATION).network.get_weights()
-    assert stale >= 45
+    assert stale >= 18
 
 
 async def browse_during_crawl(origin: ScriptedOrigin) -> int:
@@ -114,13 +128,13 @@ def test_invented_urls_do_not_grow_the_tables(monkeypatch: pytest.MonkeyPatch) -
 def test_policy_that_always_serves_stale_cannot_exceed_the_budget(seed: int) -> None:
     """The origin changes everything at once, at random times, and the weights are the worst."""
     site, random = Site(mode="frozen"), Random(seed)
-    network = site.state.learner.network
+    network = site.budget.learner.network
     network.set_weights([*network.get_weights()[:-1], 1_000], 0)
     for _ in range(30):
         changed = random.choice([(), range(PAGES), random.sample(range(PAGES), 10)])
         site.go_round(changed)
-        assert site.budget.tally.outdated <= site.budget.tally.requests / 1_000 + 10
-    assert site.budget.tally.outdated > 10
+        assert site.state.outdated_count <= site.state.responses / 1_000 + 10
+    assert site.state.outdated_count > 10
 
 
 @pytest.mark.parametrize(

@@ -5,21 +5,29 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import time
+from functools import partial
+from random import Random
 from typing import TYPE_CHECKING, Any
 from unittest import mock
 
 import pytest
 
 from neuro.abi import topics
-from neuro.abi.records import FetchReport, StalePermission
+from neuro.abi.constants import BUDGET_CAPACITY_MIN
+from neuro.abi.records import FetchReport
 from neuro.cli.ctl.policy_report import describe
 from neuro.config.sections.prediction import PredictionConfig
 from neuro.config.sites.rules import StaleRule, TtlRule
-from neuro.engine import cpu_budget
+from neuro.edge.browser_headers import BROWSER_HEADERS
+from neuro.engine.cache.change_rates import PAGE_AGE_S_MAX
+from neuro.engine.cpu_budget import Level, Load
+from neuro.engine.dry_run import is_served_stale as covers
 from neuro.engine.http.dates import format_date
 from neuro.engine.settings import PredictionSettings, PrefetchParameters
-from tests.features.learning.stale.edge_budget import STALE_DETAIL, count, fill_budget
-from tests.support.edge import Edge, run_edge
+from neuro.features.learning.actions.owner_relay import Offer
+from neuro.native import Slab
+from tests.features.learning.stale.edge_budget import STALE_DETAIL, count, fill_budget, trust_origin
+from tests.support.edge import MIB, Edge, run_edge
 from tests.support.explain import explain
 from tests.support.peer_cluster import run_cluster
 from tests.support.prefetch import request_many
@@ -29,10 +37,12 @@ from tests.telemetry.samples import POLICY
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator
+    from pathlib import Path
 
     from tests.support.scripted_origin import OriginRequest, ScriptedOrigin
 
 ONE_IN = 10
+HOVER = (b"Sec-Purpose: prefetch", b'Sec-Speculation-Tags: "neurocache"')
 REVALIDATIONS = 40
 """Unchanged revalidations after which the risk of one stale response fits any budget here."""
 
@@ -91,9 +101,7 @@ async def trusting(origin: ScriptedOrigin, **options: Any) -> AsyncIterator[Edge
         await fill_budget(edge, origin, 10 * ONE_IN)
         for _ in range(REVALIDATIONS):
             await is_served_stale(edge, b"/steady")
-        async with asyncio.timeout(DEADLINE_S):  # The engine ignores a decision that is late.
-            while not await is_served_stale(edge, b"/steady"):
-                pass
+        assert await is_served_stale(edge, b"/steady")
         yield edge
 
 
@@ -183,35 +191,139 @@ async def test_burst_gets_no_more_stale_hits_than_the_budget(origin: ScriptedOri
         assert 0 < old == count(edge)["outdated"] <= count(edge)["requests"] / ONE_IN
 
 
-@pytest.mark.slow
-async def test_decisions_continue_beyond_the_burst_of_the_engine(origin: ScriptedOrigin) -> None:
+async def test_decisions_need_no_python(origin: ScriptedOrigin) -> None:
     async with trusting(origin) as edge:
-        stale = [await is_served_stale(edge, b"/steady") for _ in range(800)]
-        assert sum(stale[-200:]) > 190
+        edge.service.access.cpu.charge(1_000)
+        edge.service.queries.register(topics.STALENESS, lambda _: None)
+        assert all([await is_served_stale(edge, b"/steady") for _ in range(30)])
+        assert count(edge)["confirmed"] == count(edge)["served_stale"]
 
 
-async def test_decisions_are_the_last_work_that_the_cpu_budget_stops(
-    origin: ScriptedOrigin, monkeypatch: pytest.MonkeyPatch
+async def test_difference_that_is_no_edit_is_refunded_even_in_overload(
+    origin: ScriptedOrigin,
 ) -> None:
-    monkeypatch.setattr(cpu_budget, "monotonic", lambda: 1e9)
+    page = Page(origin, b"/a", has_tag=False)
     async with trusting(origin) as edge:
-        cpu = edge.service.access.cpu
-        while cpu.get_load().share > 0.1:
-            cpu.charge(0.01)
+        reports: list[object] = []
+        edge.service.freshness.results.listeners.append(reports.append)
+
+        async def render_again() -> bool:
+            page.text = b"<p>A page.</p><!-- Rendered in %d ms -->" % (number := len(reports))
+            was_served_stale = await is_served_stale(edge, b"/a")
+            await wait_for(lambda: len(reports) > number)
+            return was_served_stale
+
+        await settle(edge)
+        for _ in range(5):  # The node learns which part varies.
+            await render_again()
+        edge.slab.delete(b"http://site.test/a")
+        await render_again()
+        before = count(edge)
+        with mock.patch.object(edge.service.access.cpu, "get_load") as get_load:
+            get_load.return_value = Load(Level.OVERLOAD)
+            assert all([await render_again() for _ in range(20)])
+        assert count(edge)["confirmed"] == before["confirmed"] + 20
+
+
+async def test_page_that_keeps_changing_waits_and_the_others_do_not(origin: ScriptedOrigin) -> None:
+    page = Page(origin, b"/a")
+    async with trusting(origin) as edge:
+        served = []
+        for number in range(8):
+            page.text = b"%d" % number
+            served.append(await is_served_stale(edge, b"/a"))
+        assert served[1] and not any(served[4:])
         assert await is_served_stale(edge, b"/steady")
-        cpu.charge(1_000)
-        for target in (targets := [b"/steady?%d" % number for number in range(8)]):
-            await edge.get(target)
-        assert sum([await is_served_stale(edge, target) for target in targets]) < 2
 
 
-async def test_client_goes_to_the_origin_if_python_does_not_reply(
-    origin: ScriptedOrigin, monkeypatch: pytest.MonkeyPatch
+async def test_history_of_a_page_survives_a_restart(origin: ScriptedOrigin, tmp_path: Path) -> None:
+    """A new node knows nothing about the site, so only the page's own history can permit this."""
+    for path in (b"/a", b"/b"):
+        Page(origin, path)
+    open_slab = partial(Slab, 64 * MIB, path=str(tmp_path / "arena"))
+    async with trusting(origin, slab=open_slab(), data_dir=tmp_path) as edge:
+        await edge.get(b"/b")
+        for _ in range(REVALIDATIONS):
+            await is_served_stale(edge, b"/a")
+    options: Any = {"outdated_one_in": ONE_IN, "slab": open_slab(), "data_dir": tmp_path}
+    async with run_edge(origin.url, **options) as edge:
+        reasons = [explain(edge, path)["decision"]["reason"] for path in (b"/a", b"/b")]
+        assert reasons == ["stale-by-budget", "stale"]
+
+
+async def test_page_is_not_served_stale_at_the_age_of_10_hours(origin: ScriptedOrigin) -> None:
+    async with run_edge(origin.url, outdated_one_in=ONE_IN) as edge:
+        trust_origin(edge)
+        for age_s in (PAGE_AGE_S_MAX - 600, PAGE_AGE_S_MAX + 1):
+            lines = b"Cache-Control: max-age=10, stale-if-error=99999", b"Age: %d" % age_s
+            origin.gives(path := b"/%d" % age_s, b"a", b"Content-Type: text/html", *lines)
+            await edge.get(path)
+            assert await is_served_stale(edge, path) == (age_s < PAGE_AGE_S_MAX)
+
+
+async def test_requests_for_files_do_not_pay_for_outdated_pages(origin: ScriptedOrigin) -> None:
+    origin.gives(b"/a.png", b"a", b"Cache-Control: max-age=999", b"Content-Type: image/png")
+    async with run_edge(origin.url, outdated_one_in=ONE_IN) as edge:
+        for _ in range(100):
+            await edge.get(b"/a.png")
+        await wait_for(lambda: count(edge)["requests"] >= 50)
+        assert count(edge)["page_views"] == 0
+
+
+@pytest.mark.parametrize(
+    ("is_trusted", "p", "is_fetched"), [(False, 0.5, True), (False, 0.1, False), (True, 0.9, False)]
+)
+async def test_expired_link_is_refreshed_only_if_that_pays(
+    origin: ScriptedOrigin, is_trusted: bool, p: float, is_fetched: bool
 ) -> None:
-    monkeypatch.undo()  # This test needs the real timeout.
-    async with trusting(origin) as edge:
-        edge.service.queries.register(topics.SERVE_STALE, lambda _: None)
-        assert b"fwd=stale; fwd-status=304" in (await edge.get(b"/steady")).cache_status
+    """The page of a trusted origin would be served stale, with hardly any risk."""
+    Page(origin, b"/a")
+    async with run_edge(
+        origin.url, outdated_one_in=ONE_IN, prediction=PredictionSettings()
+    ) as edge:
+        await edge.get(b"/a")
+        await settle(edge)
+        if is_trusted:
+            trust_origin(edge)
+        scheduler = edge.prediction.scheduler
+        with mock.patch.object(scheduler.sender, "prefetch") as prefetch:
+            scheduler.consider(Offer(b"http://site.test/a", p, 5, 1, "links", BROWSER_HEADERS))
+        assert prefetch.called == is_fetched
+
+
+async def test_declined_hover_starts_the_revalidation(origin: ScriptedOrigin) -> None:
+    page = Page(origin, b"/a")
+    async with run_edge(origin.url, outdated_one_in=ONE_IN) as edge:
+        await edge.get(b"/a")
+        page.text = b"other"
+        assert (await edge.get(b"/a", *HOVER, b"Cookie: session=1")).status == 300
+        await settle(edge)
+        assert origin.counts[b"/a"] == 1
+        assert (await edge.get(b"/a", *HOVER)).status == 300
+        await wait_for(lambda: origin.counts[b"/a"] == 2)
+        assert origin.requests[-1].get(b"sec-purpose") is None
+
+
+@pytest.mark.parametrize("node_count", [1, 3])
+@pytest.mark.slow
+@pytest.mark.usefixtures("patient_peers")
+async def test_limit_holds_by_the_origins_truth_when_change_rates_jump_tenfold(
+    origin: ScriptedOrigin, node_count: int
+) -> None:
+    random = Random(node_count)
+    pages = {b"/%d" % number: Page(origin, b"/%d" % number) for number in range(30)}
+    async with run_cluster(run_edge, origin.url, count=node_count, outdated_one_in=50) as group:
+        edges = [group[number + 1].edge for number in range(node_count)]
+        outdated_count = 0
+        for view_count, risk in enumerate([0.02] * 500 + [0.2] * 1_000, 1):
+            path, page = random.choice([*pages.items()])
+            if random.random() < risk:
+                page.text = b"%d" % view_count
+            outdated_count += (await random.choice(edges).get(path)).body != page.text
+            for edge in edges:
+                await settle(edge)
+            assert outdated_count <= view_count / 50 + BUDGET_CAPACITY_MIN * node_count
+        assert 0 < outdated_count == sum(count(edge)["outdated_page_views"] for edge in edges)
 
 
 @pytest.mark.slow
@@ -286,26 +398,16 @@ def test_a_rule_without_paths_is_rejected() -> None:
     assert [key for key, _ in errors] == ["path"]
 
 
-async def test_object_that_arrives_expired_is_settled_before_its_next_stale_hit(
-    origin: ScriptedOrigin,
-) -> None:
-    async with trusting(origin) as edge:
-        query = mock.Mock(payload=b"http://site.test/steady")
-        query.request.key = query.payload
-        await fill_budget(edge, origin, 40 * ONE_IN)
-        edge.service.learning.stale_budget.decide(query)
-        query.reply.assert_called_once_with(StalePermission.SCARCE)
-
-
 async def test_copy_that_is_gone_is_not_served_again(origin: ScriptedOrigin) -> None:
     page = Page(origin, b"/gone")
     async with trusting(origin) as edge:
-        covers_now = edge.service.freshness.covers_now
         await is_served_stale(edge, b"/gone")
-        await wait_for(lambda: covers_now(b"http://site.test/gone"))
+        await wait_for(lambda: covers(edge.service.engine, b"http://site.test/gone", time.time()))
         page.status = b"404 Not Found"
         await is_served_stale(edge, b"/gone")
-        await wait_for(lambda: not covers_now(b"http://site.test/gone"))
+        await wait_for(
+            lambda: not covers(edge.service.engine, b"http://site.test/gone", time.time())
+        )
         assert (await edge.get(b"/gone")).status == 404
 
 
@@ -392,17 +494,19 @@ async def test_budget_of_the_owner_covers_clients_of_a_peer(origin: ScriptedOrig
 
 
 @pytest.mark.usefixtures("patient_peers")
-async def test_owner_without_clients_spends_the_tokens_of_a_peer(origin: ScriptedOrigin) -> None:
+async def test_owner_without_clients_gets_the_tokens_for_those_of_a_peer(
+    origin: ScriptedOrigin,
+) -> None:
     page = Page(origin, b"/a")
     async with run_cluster(run_edge, origin.url, count=2, outdated_one_in=ONE_IN) as group:
         owner, edge = group[1].edge, group[2].edge
         path = find_own(group, owner, b"/a")
-        await fill_budget(edge, origin, 10 * ONE_IN)
         async with asyncio.timeout(DEADLINE_S):
             while count(owner)["served_stale"] < REVALIDATIONS:
                 await edge.get(path)
                 await settle(owner)
-        assert count(owner)["requests"] < ONE_IN
+        assert count(owner)["page_views"] >= REVALIDATIONS
+        assert count(owner)["page_views"] + count(edge)["page_views"] <= len(origin.requests)
         page.text = b"other"
         assert (await edge.get(path)).body == b"first"
         await wait_for(lambda: count(owner)["outdated"] == 1)

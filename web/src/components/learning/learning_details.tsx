@@ -77,13 +77,14 @@ function StalenessBudgets({ rows }: { rows: Stale["budgets"] }) {
   return (
     <Table
       caption="Staleness budgets" note="Actual or projected stale responses" empty="No data yet"
-      columns={["Site", "Budget", "Cacheable requests", "Served stale", "Outdated"]} textColumns={[1]} wideColumns={[2, 4]} isProse
+      columns={["Site", "Budget", "Cacheable requests", "Served stale", "Outdated", "Outdated page views"]} textColumns={[1]} wideColumns={[2, 4, 5]} isProse
       rows={rows.filter(isShown).map((row) => ({
         key: `${row.site} ${row.rule}`,
         cells: [
           row.rule ? `${row.site}, stale[${row.rule}]` : row.site,
           row.is_active ? `1 in ${count(row.one_in)}` : `not set; projected for 1 in ${count(row.one_in)}`,
           count(row.requests), percent(ratio(row.served_stale, row.requests)), count(row.outdated),
+          row.outdated_page_views ? `1 in ${count(Math.round(row.page_views / row.outdated_page_views))}` : "none",
         ],
       }))}
     />

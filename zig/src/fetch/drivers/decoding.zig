@@ -23,7 +23,7 @@ const http_headers = @import("../../http/headers.zig");
 const lookup = @import("../lookup.zig");
 const passthrough = @import("../passthrough.zig");
 const report = @import("../report.zig");
-const staleness_budget = @import("../learning/staleness_budget.zig");
+const expiry = @import("../learning/expiry.zig");
 const Coding = @import("../../compression/encoder.zig").Coding;
 const Error = @import("../state/error.zig").Error;
 const Headers = http_headers.Headers;
@@ -78,8 +78,16 @@ pub fn findCopy(
     }
     if ((try cache_control.ofResponse(scratch, headers, &.{})).has(.no_transform)) return null;
     const is_current = plan.action == .serve_fresh or
-        (plan.forward == .stale and try staleness_budget.isCheckedCurrent(input, scratch, object));
+        (plan.forward == .stale and try isChecked(input, scratch, object, .prediction));
     return if (is_current) .{ found, plan } else null;
+}
+
+/// Whether background checks keep an expired page current. This client's request would revalidate
+/// another variant, so no other expired page is served.
+fn isChecked(input: *const Input, scratch: *Scratch, page: *Object, use: expiry.Use) !bool {
+    if (!try expiry.isEligible(input, scratch)) return false;
+    const decision = try expiry.decide(.of(input), scratch, page, input.loop().wall_s, use);
+    return decision.action == .checked;
 }
 
 fn isEligible(input: *const Input) bool {
@@ -103,9 +111,13 @@ pub fn tryServe(miss: *Miss, scratch: *Scratch, own: *const lookup.Found) Error!
     const found, const plan = try findCopy(&miss.input, scratch, own) orelse return false;
     const object = found.object.?;
     if (!loop.shared.leases.tryTake(object.hash ^ lease_salt, loop.now_ms)) return false;
+    const is_fresh = plan.action == .serve_fresh;
+    if (!is_fresh and !try isChecked(&miss.input, scratch, object, .unrevalidated_response)) {
+        return false;
+    }
     // Count a use of the Vary marker too. If it were evicted, no variant could be found.
     if (found.marker) |marker| loop.slab.touch(marker, .unknown);
-    const reason: Reason = if (plan.action == .serve_fresh) .fresh else .stale_checked;
+    const reason: Reason = if (is_fresh) .fresh else .stale_checked;
     const allocator = loop.memory.allocator();
     const stored = body_disk_reads.copyBody(loop.slab, object, allocator) orelse return false;
     defer allocator.free(stored);

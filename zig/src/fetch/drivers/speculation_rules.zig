@@ -22,6 +22,7 @@ const browser_prefetch = @import("../../proxy/prediction/browser_prefetch.zig");
 const browser_support = @import("../../proxy/prediction/browser_support.zig");
 const message_budgets = @import("../messages/message_budgets.zig");
 const python = @import("../messages/python.zig");
+const expiry = @import("../learning/expiry.zig");
 const failure = @import("../failure.zig");
 const lookup = @import("../lookup.zig");
 const topics = @import("../messages/topics.zig");
@@ -295,9 +296,11 @@ fn listPredicted(
     var left_bytes = budget_bytes;
     for (file.predicted) |page| {
         if (references.items.len == predicted_pages_max) break;
+        // The prefetch of an expired page would cause a revalidation, which few clicks repay.
         const object = browser_prefetch.findPage(input.loop(), page, false) orelse continue;
         if (!lookup.mayBrowserKeep(input, object)) continue;
         if (object.bodyLength() > @min(left_bytes, browser_prefetch.page_bytes_max)) continue;
+        if (!try expiry.tryPayForPrefetch(.of(input), scratch, object)) continue;
         left_bytes -= object.bodyLength();
         try scratch.append(&references, page.url);
     }

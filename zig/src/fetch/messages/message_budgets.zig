@@ -19,26 +19,22 @@ pub const local_responses = perNode("local responses", 5, 400);
 pub const peer_responses = perNode("peer responses", 5, 400);
 pub const directory = fair("directory", 20, 1024);
 
-/// The rate limit on queries to Python about whether an expired response may be served without
-/// waiting for the origin. Python evaluates only as many as its CPU budget for learning allows, and
-/// declines the others. This limit bounds the cost of declining them.
-pub const stale_queries = fair("stale queries", 2000, 1024);
+/// The rate limit on other reports of new and unchanged responses, which train the learned policy.
 pub const stale_results = perNode("stale results", 5, 512);
 /// The rate limit on reports to Python that a fetched page was new or unchanged. It applies to
 /// sites with background checks, which poll the origin for changed pages. Such a report decides
 /// nothing by itself, so a weighted sample is enough. The results of the checks themselves have no
 /// limit.
 pub const page_results = fair("page results", 10, 2048);
-/// The rate limit on reports to Python that a fetch has found a changed response, on sites whose
-/// pages are checked in the background. It is a separate limit, so that the many reports of
+/// The rate limit on reports to Python that a fetch has found a changed response, on sites that
+/// serve expired responses. It is a separate limit, so that the many reports of
 /// unchanged pages cannot hide a change.
 pub const changes = perNode("changes", 200, 2048);
 /// The rate limit on reports that carry the previous body of a changed page. Python compares it
 /// with the new body to see whether the change matters.
 pub const comparisons = perNode("comparisons", 200, 512);
-/// The rate limit on reports about revalidations for sites without a staleness budget, which would
-/// let them serve expired responses while few turn out to be outdated. Python uses these reports
-/// only to estimate what such a budget would gain, so a small sample is enough.
+/// The rate limit on reports about fetches for sites that serve no expired responses. Python only
+/// learns from these reports, so a small sample is enough.
 pub const stale_projections = perNode("stale projections", 5, 128);
 
 /// Return the rate limits on browsers' requests for speculation rules, which list the pages to

@@ -31,15 +31,24 @@ pub const Priority = enum { immediate, routine, learning };
 /// On a busy node, a message that is not `immediate` waits in a batch, so that Python wakes up once
 /// for many messages (state/report_batch.zig). Later messages may then overtake it.
 pub fn notify(input: *const Input, priority: Priority, message: Message) void {
-    if (!isResponsive(input)) return;
-    const event = createMessage(input, 0, message) orelse return;
+    _ = tryNotify(input, priority, message);
+}
+
+/// Like `notify`, and return false if the message was dropped.
+pub fn tryNotify(input: *const Input, priority: Priority, message: Message) bool {
+    if (!isResponsive(input)) return false;
+    const event = createMessage(input, 0, message) orelse return false;
     const batch = switch (priority) {
-        .immediate => return post(input, event),
+        .immediate => null,
         .routine => &input.context.report_batch,
         .learning => &input.context.learning_batch,
     };
-    if (batch.count == 0 and admit(input, &message_budgets.unbatched)) return post(input, event);
-    batch.add(input.loop(), event, report_batch.notification_interval_ms);
+    if (batch == null or (batch.?.count == 0 and admit(input, &message_budgets.unbatched))) {
+        post(input, event);
+    } else {
+        batch.?.add(input.loop(), event, report_batch.notification_interval_ms);
+    }
+    return true;
 }
 
 /// Send Python a query whose reply is not urgent. On a busy node, the query waits in a batch for up

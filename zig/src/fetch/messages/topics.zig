@@ -5,6 +5,8 @@
 
 const std = @import("std");
 const encoding = @import("../../encoding.zig");
+const staleness_budget = @import("../../shared/staleness/staleness_budget.zig");
+const Account = @import("../../shared/staleness/staleness_ledger.zig").Account;
 const NodeId = @import("../../shared/cluster.zig").NodeId;
 const Reference = @import("../../proxy/prediction/browser_prefetch.zig").Reference;
 
@@ -57,8 +59,6 @@ pub const Message = union(enum) {
     /// Query: purge the paths in this value of the response's X-Cache-Invalidate header.
     announced_paths: []const u8,
 
-    /// Query: decide whether the expired response with this cache key may be served.
-    serve_stale: []const u8,
     staleness: FetchReport,
     /// A logged-in user has probably edited the site.
     hint,
@@ -84,7 +84,6 @@ pub const Message = union(enum) {
 pub const replies = struct {
     pub const slot_acquire = SlotGrant;
     pub const directory = Listing;
-    pub const serve_stale = StalePermission;
     pub const speculation_rules = RuleFile;
     pub const image = ImageResult;
 };
@@ -212,17 +211,22 @@ pub const IncompleteCause = enum { rate_limit, cache_groups };
 
 // ---------------------------------------------------------------- freshness and prediction
 
-/// The replies with which Python allows the engine to serve an expired response. A reply without a
-/// value means that the client must wait for the origin. Each permission costs a
-/// token of the site's staleness budget, which is refunded if the content proves unchanged.
-pub const StalePermission = enum {
-    /// Serve the expired response. The site's allowance for doing so has many tokens left, so the
-    /// result of the revalidation can be reported later, in a batch.
-    spare,
-    /// Serve the expired response, and report the result of its revalidation at once. The site's
-    /// allowance for stale responses has few tokens left, and gets this one back if nothing has
-    /// changed.
-    scarce,
+/// What a staleness budget has expected of a copy when its revalidation began.
+pub const Prospects = struct {
+    outlook: staleness_budget.Outlook,
+    /// The risk with the copy's learned correction, whether or not that is in effect.
+    corrected_risk: f64,
+    /// Whether a client has waited for the revalidation, or was served the expired copy.
+    is_decisive: bool,
+};
+
+/// The stale responses and the history to which the result of a revalidation is yet to be applied.
+pub const Settlement = struct {
+    account: Account,
+    charges: staleness_budget.Charges,
+    history: u16,
+    age_s: u32,
+    seed: u64,
 };
 
 /// Whether a fetch has found the origin's content to be the same as the cached response that it
@@ -230,7 +234,7 @@ pub const StalePermission = enum {
 pub const Finding = enum { unknown, unchanged, changed };
 
 /// The result of a fetch that has stored or revalidated a response, from which Python learns how
-/// often pages change. The fields from `is_covered` on describe the response that was cached
+/// often pages change. The fields from `is_purged` on describe the response that was cached
 /// before.
 pub const FetchReport = struct {
     finding: Finding,
@@ -238,16 +242,12 @@ pub const FetchReport = struct {
     ended_us: u64,
     /// The number of fetches that this one represents, because only a sample is reported.
     weight: u64,
-    has_waited: bool,
     first_byte_us: u64,
     /// The slab handle of the stored or revalidated object, or 0 if nothing was stored.
     handle: u64,
     is_from_peer: bool,
     is_background: bool,
     is_check: bool,
-    /// Whether the previously cached response could have been served after its TTL. Other responses
-    /// are reported only for sites with background checks.
-    is_covered: bool,
     is_purged: bool,
     previous_handle: u64,
     born_s: u32,
@@ -259,6 +259,10 @@ pub const FetchReport = struct {
     /// page whose bytes have changed, so that Python can compare the two versions.
     header_lines: []const u8,
     body: []const u8,
+    /// Null unless the previously cached response could have been served after its TTL.
+    prospects: ?Prospects = null,
+    /// Present with `body`. Python passes it to `settle_revalidation` after the comparison.
+    settlement: ?Settlement = null,
 };
 
 /// The client that has viewed a page, identified by a hash of its address.

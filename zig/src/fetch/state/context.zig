@@ -35,9 +35,6 @@ pub const Context = struct {
         stale_results: u32 = 0,
         page_results: u32 = 0,
     } = .{},
-    /// Until this time, the results of revalidations are sent to Python at once instead of in
-    /// batches, because Python needs them to decide whether more expired responses may be served.
-    urgent_results_until_ms: u64 = 0,
     /// Messages that wait to be sent to Python together. Reports about requests, results of
     /// revalidations, and queries have separate batches. A failed fetch sends the batch of reports
     /// early, and should not send the others too.

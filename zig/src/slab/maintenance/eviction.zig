@@ -28,8 +28,7 @@ const compared_count = 16;
 /// An expired object with a validator can be revalidated, so it is kept for this long or for its
 /// freshness lifetime, whichever is longer.
 const validator_grace_s = 3600;
-/// How long a retained object is kept after it expires: STALE_S_MAX in
-/// neuro/features/learning/stale/budget.py.
+/// How long a retained object is kept after it expires. It is served stale for less than that.
 const retained_grace_s = 86_400;
 /// The value of `Usage.queue` for an object on its class's list of released objects.
 const listed = Usage.released - 1;
@@ -126,6 +125,7 @@ pub const Eviction = struct {
     pub fn addToSample(self: *Eviction, request: policy.Request, client: ClientTag) void {
         var kind = request.traits.kind;
         kind.is_checked = false;
+        kind.has_history = false;
         self.sample.add(.{
             .hash = request.hash,
             .bytes = request.bytes,

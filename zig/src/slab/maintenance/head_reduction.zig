@@ -171,4 +171,5 @@ pub fn copyState(slab: *Slab, object: *Object, copy: *Object) void {
     revalidation_rounds.copyMark(slab, object, copy);
     copy.setRetained(object.isRetained());
     copy.frequency = object.frequency;
+    copy.setHistory(object.history());
 }

@@ -373,6 +373,7 @@ pub fn copyHead(slab: *Slab, from: *Object, location: Location) *Object {
     to.etag_length = from.etag_length;
     to.traits = from.traits;
     to.frequency = from.frequency;
+    to.setHistory(from.history());
     to.setNext(from.next());
     to.setPrev(from.prev());
     to.last_modified_word = from.last_modified_word;

@@ -77,7 +77,7 @@ def test_capacity_follows_the_recent_traffic() -> None:
 def test_unlikely_listed_pages_leave_the_budget_to_other_prefetches() -> None:
     site = Site(share=0.05)
     count = 0
-    while site.admission.meets_listed_price(KEY, 0.02):
+    while site.admission.compute_listed_p_min(KEY, fills_unused_space=True) <= 0.02:
         site.admission.try_charge(KEY, 0.02)
         count += 1
     assert 0 < count < BURST / 10
