@@ -44,7 +44,7 @@ class Page:
         old, self._body = self._body, body
         self._ended_us += 2_000_000 if is_second else 10_000_000
         finding = Finding.UNCHANGED if old == body else Finding.CHANGED
-        report = FetchReport._make([0] * 15 + [b""] * 4)._replace(
+        report = FetchReport._make([0] * 13 + [b""] * 4 + [None] * 2)._replace(
             finding=finding if old else Finding.UNKNOWN,
             ended_us=self._ended_us,
             is_check=True,
