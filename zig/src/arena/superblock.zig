@@ -194,7 +194,9 @@ fn layoutChecksum() u32 {
     }
     inline for (@typeInfo(Object).@"struct".field_names) |name| {
         const offset: u32 = @offsetOf(Object, name);
-        sum = crc32c.extend(crc32c.extend(sum, name), std.mem.asBytes(&offset));
+        // A version that takes the history for padding can use the same file.
+        const label = comptime if (std.mem.eql(u8, name, "history_word")) "padding" else name;
+        sum = crc32c.extend(crc32c.extend(sum, label), std.mem.asBytes(&offset));
     }
     return sum;
 }
