@@ -119,7 +119,7 @@ async def test_weights_that_beat_the_formula_are_activated(
     slab = native.Slab(8 * MIB, hash_key=(1, 2))
     task = EvictionTask(service := make_service(tmp_path, slab))
 
-    await send_sessions(service, slab, 8_000)
+    await send_sessions(service, slab, 16_000)
     assert task.status().collected > eviction_job.REQUESTS_MIN
     _, goal, _, capacity, _, active, requests = await task.prepare(tmp_path)
     (tmp_path / "active").write_bytes(b"")  # The job then compares with the formula.

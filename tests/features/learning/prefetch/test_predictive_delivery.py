@@ -338,10 +338,15 @@ async def test_browser_prefetches_at_once_only_what_the_staleness_budget_pays_fo
     site = read_site('predictive_delivery = true\nstale = [{ outdated_max = "1/200" }]')
     async with start_edge(origin.url, prediction=GENEROUS, rules=site) as edge:
         await cache_linked_pages(origin, edge)
-        record_revalidation(edge, age_s=3_600, is_changed=True)
+        for _ in range(40):
+            record_revalidation(edge, age_s=60, is_changed=True)
+        for visitor in (2, 3):
+            for page in (b"/", b"/b"):
+                await get(edge, visitor, page)
+                await get_rules(edge, visitor, page)
         assert await wait_for_prediction(edge, b"/") == ["/b"]
         assert 0 < count(edge)["outdated_page_views"] < 1
-        for _ in range(50):
+        for _ in range(200):
             record_revalidation(edge, age_s=60, is_changed=True)
         assert await get_rules(edge, 1, b"/") == {"moderate": ["/b"]}
 
