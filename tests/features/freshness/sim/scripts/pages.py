@@ -268,7 +268,7 @@ async def clients_cannot_choose_another_port(run: Run) -> None:
     assert {url.host for url in run.list_checks() if url.path != "/"} == {HOST}
 
 
-@script(page_count=20_500, render_s=0.02, ttl_s=60)
+@script(page_count=20_500, render_s=0.02, ttl_s=60, has_staleness_budget=True)
 async def site_beyond_the_table_has_only_viewed_and_changed_pages_checked(run: Run) -> None:
     await run.start_and_settle()
     assert not any(map(run.has_copy, run.posts))
