@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import time
 from typing import Any
 
 from tests.support.node_process import ServedNode, request, wait_until
@@ -45,6 +46,9 @@ def follow(node: ServedNode, site: str, fix: dict[str, Any]) -> None:
     draft = draft_site(node, site, fix)
     edit = {"base": draft["revision"], "name": site, "site": draft["site"], "canary_s": 0}
     _wait_for_revision(node, _post(node, "config/site", **edit)["number"] or draft["revision"])
+    # A copy from the second of the change is a hit at first, and is outdated in the next second.
+    second = int(time.time())
+    wait_until(lambda: time.time() > second + 1, "the next second")
 
 
 def roll_back(node: ServedNode) -> None:
