@@ -33,8 +33,8 @@ class StaleRules:
     """A site's rules, followed by its default.
 
     Attributes:
-        limits: The path patterns of each rule and N, where 1 in N responses may be outdated. With
-            0, a response is never served after its TTL.
+        limits: The path patterns of each rule and N, where 1 in N page views, and 1 in N other
+            responses, may be outdated. With 0, a response is never served after its TTL.
         digest: A checksum of the rules, which is the same on all nodes that have them.
     """
 
