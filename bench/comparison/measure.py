@@ -175,7 +175,7 @@ class Editor:
         """Edit pages, chosen by popularity, until `stopped` is set."""
         rng, site = random.Random(3), self._site
         for client in self._repeat(self._cache.purge_interval_s):
-            page = pick_page(rng)
+            page = pick_page(rng, len(site.slugs))
             path, image = f"/{site.slugs[page]}/", rng.choice(list(site.list_images(page)))
             edited = int(read_text(self._cache.origin_port, f"/edit{path}"))
             self._cache.purge(client.fetch, path)

@@ -6,10 +6,10 @@ in milliseconds. `GET /edit/PATH` changes a page and returns its new version.
 `X-Version` is its version. The load generator compares that with the file VERSIONS, which has two
 32-bit integers for each page: its current version, and its version one scaled minute ago.
 
-Usage: python -m bench.comparison.origin PORT VERSIONS SEED TTL_S two-kinds|log-normal
+Usage: python -m bench.comparison.origin PORT VERSIONS SEED TTL_S two-kinds|log-normal [WIKISPEEDIA]
 
-With a TTL_S of 0, pages have neither a TTL nor a validator, like those of WordPress. The last
-argument is the distribution of their change rates.
+With a TTL_S of 0, pages have neither a TTL nor a validator, like those of WordPress. The next
+argument is the distribution of their change rates. The last is the data file of another site.
 """
 
 from __future__ import annotations
@@ -29,6 +29,7 @@ from typing import Final, cast
 import uvloop
 
 from bench.comparison.site import MINUTE_S, PAGE_COUNT, PAGE_TTL_S, Site, list_change_rates
+from bench.comparison.wikispeedia import Wikispeedia
 
 _MEDIA_TYPES: Final = {
     "": "text/html; charset=utf-8",
@@ -48,10 +49,15 @@ class Origin:
     """The site, the versions of its pages and the request counter."""
 
     def __init__(
-        self, versions: Path, seed: int, page_ttl_s: int = PAGE_TTL_S, changes: str = "two-kinds"
+        self,
+        versions: Path,
+        seed: int,
+        page_ttl_s: int = PAGE_TTL_S,
+        changes: str = "two-kinds",
+        site: Site | None = None,
     ) -> None:
-        self._site, self._page_ttl_s = Site(), page_ttl_s
-        rates = list_change_rates(is_log_normal=changes == "log-normal")
+        self._site, self._page_ttl_s = site or Site(), page_ttl_s
+        rates = list_change_rates(is_log_normal=changes == "log-normal")[: len(self._site.slugs)]
         self._cumulative_rates = list(itertools.accumulate(rates))
         with versions.open("w+b") as file:
             file.truncate(2 * 4 * PAGE_COUNT)
@@ -67,7 +73,8 @@ class Origin:
         while True:
             due_s += rng.expovariate(self._cumulative_rates[-1])
             await asyncio.sleep(due_s - time.monotonic())
-            self._change(*rng.choices(range(PAGE_COUNT), cum_weights=self._cumulative_rates))
+            pages = range(len(self._cumulative_rates))
+            self._change(*rng.choices(pages, cum_weights=self._cumulative_rates))
 
     def _change(self, page: int) -> None:
         def record_a_minute_later() -> None:
@@ -143,5 +150,6 @@ async def main(port: int, origin: Origin) -> None:
 
 
 if __name__ == "__main__":
-    port, versions, seed, ttl_s, changes = sys.argv[1:]
-    uvloop.run(main(int(port), Origin(Path(versions), int(seed), int(ttl_s), changes)))
+    port, versions, seed, ttl_s, changes, *file = sys.argv[1:]
+    site = Wikispeedia(Path(*file)) if file else Site()
+    uvloop.run(main(int(port), Origin(Path(versions), int(seed), int(ttl_s), changes, site)))

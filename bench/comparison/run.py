@@ -23,7 +23,8 @@ from typing import TYPE_CHECKING, Final
 from bench.comparison import report
 from bench.comparison.measure import RUN_ERRORS, Run, measure, prepare_load
 from bench.comparison.servers import CACHES, Cache, NeuroCache, Nginx, Origin, PreviousNeuroCache
-from bench.comparison.site import DAY_S, TIME_SCALE, VISIT_COUNT, Site
+from bench.comparison.site import DAY_S, PAGES_PER_SHORT_VISIT, TIME_SCALE, VISIT_COUNT, Site
+from bench.comparison.wikispeedia import Wikispeedia
 from bench.results import (
     RESULTS_DIRECTORY,
     RUN_S_MIN,
@@ -60,6 +61,9 @@ def parse(arguments: list[str] | None) -> argparse.Namespace:
     add("--cache-mib", type=int, default=256)
     add("--warm-up-days", type=float, default=0, help="site time that replaces the fill")
     add("--whole-site", action="store_true", help="nothing is evicted; log-normal change rates")
+    workloads = parser.add_mutually_exclusive_group().add_argument
+    workloads("--short-visits", action="store_true", help="two thirds of the visits have one page")
+    workloads("--wikispeedia", type=Path, metavar="FILE", help="use its links and its games")
     add("--visits", type=int, default=VISIT_COUNT, help="visits until the traffic repeats")
     add("--program", type=os.path.abspath, help="another build of neurocache")
     add("--directory", type=os.path.abspath, default="/var/tmp", help="for the caches and logs")
@@ -77,8 +81,9 @@ def parse(arguments: list[str] | None) -> argparse.Namespace:
         parser.error(f"--write needs --seconds {report.LONG_S_MIN} or more for {report.OURS}")
     if options.write and not set(options.rates) <= set(RATES):
         parser.error(f"--write needs --rates from {RATES}, for which the page has sections")
-    if options.write and (options.whole_site or options.warm_up_days):
-        parser.error("--write excludes --whole-site and --warm-up-days")
+    others = options.whole_site, options.warm_up_days, options.short_visits, options.wikispeedia
+    if options.write and any(others):
+        parser.error("--write needs the default site, visits and warm-up")
     round_s = options.seconds / options.rounds
     if options.write and round_s < RUN_S_MIN:
         parser.error(f"--write needs rounds of at least {RUN_S_MIN} s, but one has {round_s:.1f} s")
@@ -93,9 +98,19 @@ def list_pairs(options: argparse.Namespace) -> list[tuple[str, str]]:
     return pairs
 
 
+def _make_site(options: argparse.Namespace) -> Site:
+    if options.wikispeedia:
+        return Wikispeedia(options.wikispeedia)
+    site = Site()
+    if options.short_visits:
+        site.pages_per_visit = PAGES_PER_SHORT_VISIT
+    return site
+
+
 def _make_origin(folder: Path, options: argparse.Namespace) -> Origin:
     origin = Origin(folder / "origin", 0, max(os.sched_getaffinity(0)))
     origin.page_ttl_s = 0
+    origin.wikispeedia = options.wikispeedia and options.wikispeedia.resolve()
     if options.whole_site:
         origin.changes = "log-normal"
     return origin
@@ -157,7 +172,7 @@ def run_all(options: argparse.Namespace) -> Iterator[Run | str]:
     """
     if not (pairs := list_pairs(options)):
         return
-    cores, site = sorted(os.sched_getaffinity(0)), Site()
+    cores, site = sorted(os.sched_getaffinity(0)), _make_site(options)
     options.server_core = cores[0]
     with contextlib.ExitStack() as stack:
         folder = Path(tempfile.mkdtemp(prefix="neurocache-bench-", dir=options.directory))

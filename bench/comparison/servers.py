@@ -23,6 +23,7 @@ from neuro.util import scaled_clock
 
 if TYPE_CHECKING:
     from collections.abc import Callable
+    from pathlib import Path
 
 _SHARED_PATHS: Final = "wp-includes|wp-content/themes"
 _PURGE_MODULE: Final = DEBIAN_ROOT / "usr/lib/nginx/modules/ngx_http_cache_purge_module.so"
@@ -36,6 +37,7 @@ class Origin(servers.Server):
     seed = 0
     page_ttl_s = PAGE_TTL_S
     changes = "two-kinds"
+    wikispeedia: Path | None = None
 
     def environment(self) -> dict[str, str]:
         """Make this checkout importable."""
@@ -44,7 +46,9 @@ class Origin(servers.Server):
     def command(self) -> list[str]:
         """Return the command that runs the module."""
         versions = self.folder.with_name("versions")
-        arguments = self.port, versions, self.seed, self.page_ttl_s, self.changes
+        arguments = [self.port, versions, self.seed, self.page_ttl_s, self.changes]
+        if self.wikispeedia:
+            arguments.append(self.wikispeedia)
         return [sys.executable, "-m", "bench.comparison.origin", *map(str, arguments)]
 
 

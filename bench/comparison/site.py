@@ -41,6 +41,8 @@ VISIT_COUNT: Final = 100_000
 REQUESTS_PER_VISIT: Final = 20
 """A lower bound on the mean."""
 PAGES_PER_VISIT: Final = 3
+PAGES_PER_SHORT_VISIT: Final = 1.5
+"""With this mean, two thirds of the visits have one page."""
 RETURNING_SHARE: Final = 0.5
 LOGGED_IN_SHARE: Final = 0.05
 TRACKED_SHARE: Final = 0.1
@@ -52,7 +54,7 @@ THEME_BYTES: Final = {
 }  # fmt: skip
 _IMAGE_MEDIAN_BYTES: Final = {"lead.jpg": 30_000, "figure.jpg": 15_000, "thumbnail.jpg": 5_000}
 _PAGE_MEDIAN_BYTES: Final = 40_000
-_CLICK_WEIGHTS: Final = [1 / rank for rank in range(1, 7)]
+_LINK_COUNT: Final = 6
 _SITEMAP_PAGES: Final = 10_000
 _THUMBNAILS: Final = 3
 _POOL_BYTES: Final = 2 << 20
@@ -63,9 +65,9 @@ _WORDS: Final = (
 )
 
 
-def pick_page(rng: random.Random) -> int:
+def pick_page(rng: random.Random, page_count: int = PAGE_COUNT) -> int:
     """Return a page number, with a Zipf distribution of exponent 1."""
-    return int(PAGE_COUNT ** rng.random()) - 1
+    return int(page_count ** rng.random()) - 1
 
 
 def list_change_rates(*, is_log_normal: bool) -> list[float]:
@@ -90,12 +92,15 @@ def _make_markup(rng: random.Random) -> bytes:
 class Site:
     """Pages with links, two images of their own, and the thumbnails of three linked pages."""
 
-    def __init__(self) -> None:
+    pages_per_visit: float = PAGES_PER_VISIT
+
+    def __init__(self, links: list[list[int]] | None = None) -> None:
+        """Create a site whose pages have these links, or by default random ones."""
         rng = random.Random(1)
         slugs = ["-".join(words) for words in itertools.product(_WORDS.split(), repeat=3)]
-        self.slugs = rng.sample(slugs, PAGE_COUNT)
+        self.slugs = rng.sample(slugs, len(links) if links else PAGE_COUNT)
         self._numbers = {slug: number for number, slug in enumerate(self.slugs)}
-        self._links = [[pick_page(rng) for _ in _CLICK_WEIGHTS] for _ in self.slugs]
+        self._links = links or [[pick_page(rng) for _ in range(_LINK_COUNT)] for _ in self.slugs]
         self._scales = [min(rng.lognormvariate(0, 0.9), 30) for _ in self.slugs]
         self._markup, self._noise = _make_markup(rng), rng.randbytes(_POOL_BYTES)
         self._slowness = [rng.lognormvariate(0, PAGE_SIGMA) for _ in self.slugs]
@@ -129,7 +134,7 @@ class Site:
     def make_sitemaps(self) -> dict[str, bytes]:
         """Return robots.txt and the sitemaps by path. Their order does not reveal popularity."""
         slugs, files = sorted(self.slugs), {}
-        for start in range(0, PAGE_COUNT, _SITEMAP_PAGES):
+        for start in range(0, len(slugs), _SITEMAP_PAGES):
             urls = (f"https://{HOST}/{slug}/" for slug in slugs[start : start + _SITEMAP_PAGES])
             entries = "".join(f"<url><loc>{url}</loc></url>" for url in urls)
             files[f"/sitemap-{start}.xml"] = f"<urlset>{entries}</urlset>".encode()
@@ -179,23 +184,33 @@ class Site:
             flags = "r" * is_returning + "l" * is_logged_in
             flags += "c" * (rng.random() < CHROMIUM_SHARE) + "3" * (rng.random() < HTTP3_SHARE)
             yield f"V {client} {flags}\n"
-            page, query = pick_page(rng), "?utm_source=mail" * (rng.random() < TRACKED_SHARE)
-            yield f"P {page} /{self.slugs[page]}/{query}\n"
-            yield from () if is_returning else theme
             loaded: set[str] = set()
-            while True:
+            for step, page in enumerate(self._walk(rng)):
+                is_tracked = step == 0 and rng.random() < TRACKED_SHARE
+                yield f"P {page} /{self.slugs[page]}/{'?utm_source=mail' if is_tracked else ''}\n"
+                if step == 0 and not is_returning:
+                    yield from theme
                 images = list_images(page)
                 yield from (
                     f"I {size} {url}\n" for url, size in images.items() if url not in loaded
                 )
                 loaded.update(images)
                 think_s = min(THINK_S_MAX, rng.weibullvariate(THINK_SCALE_S, THINK_SHAPE))
-                (hovered,) = hovers.choices(self._links[page], _CLICK_WEIGHTS)
+                hovered = self._pick_link(page, hovers)
                 yield f"T {round(1_000 * think_s)} /{self.slugs[hovered]}/\n"
-                if rng.random() < 1 / PAGES_PER_VISIT:
-                    break
-                (page,) = rng.choices(self._links[page], _CLICK_WEIGHTS)
-                yield f"P {page} /{self.slugs[page]}/\n"
+
+    def _walk(self, rng: random.Random) -> Iterator[int]:
+        """Yield the pages of one visit."""
+        page = pick_page(rng)
+        yield page
+        while rng.random() >= 1 / self.pages_per_visit:
+            page = self._pick_link(page, rng)
+            yield page
+
+    def _pick_link(self, page: int, rng: random.Random) -> int:
+        """Return a linked page. The first link is twice as likely as the second, and so on."""
+        links = self._links[page] or [page]
+        return rng.choices(links, [1 / rank for rank in range(1, len(links) + 1)])[0]
 
     def _get_image_bytes(self, page: int, name: str) -> int:
         return int(_IMAGE_MEDIAN_BYTES[name] * self._scales[page])

@@ -16,7 +16,7 @@ from bench.simulation.simulated_budget import SimulatedBudget
 from bench.simulation.simulated_origin import BASELINE_LATENCY_S, SimulatedOrigin
 from neuro.abi.records import Charges
 from neuro.engine.cache.change_rates import PAGE, ChangeRates
-from neuro.features.freshness.sending.budget import OriginBudget
+from neuro.features.freshness.sending.prefetch_budget import PrefetchBudget
 from neuro.features.learning.actions.admission import Admission, MovingMean, Outcomes
 from neuro.features.learning.actions.expiry import ExpiryPolicy
 from neuro.features.learning.actions.request_history import ObjectState
@@ -100,8 +100,8 @@ class SimulatedCache:
         self.counters = CacheCounters()
         self.origin = SimulatedOrigin()
         self.rates = ChangeRates()
-        self.origin_budget = OriginBudget(0, 0)
-        self.admission = Admission(lambda _: self.origin_budget)
+        self.prefetch_budget = PrefetchBudget(0)
+        self.admission = Admission(lambda _: self.prefetch_budget)
         self.budget = SimulatedBudget(self.rates)
         self.refresh_ahead = ExpiryPolicy(self, self.admission, is_covered=self._is_covered)
         self.predicted = Outcomes()
@@ -225,7 +225,7 @@ class SimulatedCache:
         self.budget.record_responses(counters.pages - self._page_count, now_s, is_page=True)
         self.budget.record_responses(counters.files - self._file_count, now_s, is_page=False)
         self._page_count, self._file_count = counters.pages, counters.files
-        self.origin_budget.refill(now_s)
+        self.prefetch_budget.advance(now_s)
         sent_bytes = self.counters.sent_bytes - self._sent_bytes
         self.admission.mean_bytes.add(sent_bytes / TICK_REQUESTS, TICK_REQUESTS)
         self._sent_bytes = self.counters.sent_bytes
@@ -303,7 +303,7 @@ class SimulatedCache:
         if record is not None:
             record.payment.record_duration(latency_s)
         elif not fetch.is_check:
-            self.origin_budget.record_client_time(latency_s)
+            self.prefetch_budget.record_client_time(latency_s)
 
     def _complete(self, fetch: Fetch, now_s: float) -> bool:
         """Store a response, and return whether it is new or has changed."""

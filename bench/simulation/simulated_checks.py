@@ -22,6 +22,7 @@ from neuro.features.freshness.comparison.page_comparer import NUMBER_MEMORY_S
 from neuro.features.freshness.messages import Fetched, Outcome, View
 from neuro.features.freshness.rules.pages import PageAllowance, Pages
 from neuro.features.freshness.rules.plan import PROBE_KEY, SitePlan
+from neuro.features.freshness.sending.budget import OriginBudget
 from neuro.features.freshness.sending.queue import Reason, RequestQueue
 from neuro.features.freshness.sending.queue import Request as QueuedRequest
 from neuro.features.freshness.sitemaps.sitemap import SEARCH_INTERVAL_S, Sitemap
@@ -95,8 +96,7 @@ class CheckedCache(SimulatedCache):
         }
         self._sitemap = Sitemap("found", "", listed)
         self._robots_s = -inf
-        self.origin_budget.refill(now_s)
-        self.origin_budget.set_share(ORIGIN_SHARE)
+        self.origin_budget = OriginBudget(ORIGIN_SHARE, now_s)
         pages = Pages(_BASE, self.rates, PageAllowance(), GAP_S, now_s)
         self.plan = SitePlan(pages, RequestQueue(self.origin_budget), now_s)
         self._hints_s = deque([*sorted(edit.at_s for edit in edits), inf])

@@ -967,6 +967,17 @@ def set_publication(engine: Engine, site_id: int, publication: Encoded[Publicati
     call_engine(engine, "set_publication", site_id, publication)
 
 
+def find_listed(
+    engine: Engine, site_id: int, targets: Collection[bytes | str]
+) -> tuple[bool, ...] | None:
+    """Return whether a site's sitemap lists each of these request targets.
+
+    Calls `find_listed` in zig/src/interface/engine_functions.zig.
+    """
+    result: tuple[bool, ...] | None = call_engine(engine, "find_listed", site_id, targets)
+    return result
+
+
 def is_outdated(engine: Engine, key: bytes | str) -> bool | None:
     """Whether the response at a primary or variant key was fetched before its page last changed.
 

@@ -7,4 +7,4 @@ from __future__ import annotations
 
 from typing import Final
 
-INTERFACE_DIGEST: Final = 0xA91733C4F4F21B7C
+INTERFACE_DIGEST: Final = 0xA067CF35E7B3D1D2

@@ -245,6 +245,7 @@ class RuleFile(NamedTuple):
     sources: Collection[Reference]
     predicted: Collection[Reference]
     linked: Collection[Reference]
+    uncached: Collection[bytes | str]
 
 
 class AdviceSample(NamedTuple):

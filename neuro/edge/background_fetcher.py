@@ -8,7 +8,7 @@ whether a response is accepted.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from neuro.abi import calls
 from neuro.abi.records import BackgroundKind
@@ -53,6 +53,18 @@ _SKIPPED_TAGS: Final = Tag.ACCESS | Tag.CLIENT_SPECIFIC
 """The kinds of site rules that do not apply to background requests."""
 _SHARED_OFFERS: Final = (b"gzip", b"gzip, br", b"gzip, br, zstd")
 """Values of Accept-Encoding for the variants that browsers share, the most widely usable first."""
+
+
+class PrefetchValue(NamedTuple):
+    """What a prefetch of a URL would achieve now."""
+
+    until_s: float
+    """The Unix time until which this is assumed to hold, or 0 if the next client would wait."""
+    gain: float = 0.0
+    """The share of one wait for the origin that the next client would gain. For a copy that is
+    served stale, it is the cost of the risk that the copy has changed.
+    """
+    is_cached: bool = False
 
 
 class BackgroundFetcher:
@@ -100,23 +112,25 @@ class BackgroundFetcher:
 
     def needs_prefetch(self, key: bytes, headers: Headers = BROWSER_HEADERS) -> bool:
         """Whether a client would wait for the origin, and the response is likely cacheable."""
-        return not self.find_covered_s(key, headers)
+        return not self.assess_prefetch(key, headers).until_s
 
-    def find_covered_s(self, key: bytes, headers: Headers, *, is_listed: bool = False) -> float:
-        """Return the Unix time until which a prefetch would avoid no wait, or 0 if it would now."""
+    def assess_prefetch(
+        self, key: bytes, headers: Headers, *, is_listed: bool = False
+    ) -> PrefetchValue:
+        """Return what a prefetch would gain for a client with these headers."""
         request = make_anonymous_request(key)
         now_s = self._clock.wall_ms() / 1_000
         site = self._prepare_request(request, is_listed=is_listed)
         if site is None or not site.decisions.may_be_shared(key) or _is_image(site, request):
-            return now_s + UNFETCHABLE_S
+            return PrefetchValue(now_s + UNFETCHABLE_S)
         if (found := peek(self._engine, request, headers)) is None:
-            return now_s + STALE_HIT_S
-        pinned = self._slab.pin(found.handle) if found.serves and found.handle else None
-        if pinned is None:
-            return 0 if found.may_collapse else now_s + STALE_HIT_S
-        expires_s = pinned.expires
-        pinned.release()
-        return expires_s if expires_s > now_s else now_s + STALE_HIT_S
+            return PrefetchValue(now_s + STALE_HIT_S)
+        if found.serves and found.handle and (pinned := self._slab.pin(found.handle)) is not None:
+            expires_s = pinned.expires
+            pinned.release()
+            return PrefetchValue(expires_s if expires_s > now_s else now_s + STALE_HIT_S)
+        gain = found.fetch_gain if found.may_collapse else 0.0
+        return PrefetchValue(0 if gain == 1 else now_s + STALE_HIT_S, gain, bool(found.handle))
 
     def is_outdated(self, key: bytes) -> bool:
         """Whether a cached response needs a fetch within its TTL, because its site has changed."""

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from neuro.features.freshness.sending.budget import CLIENT_SHARE, SAVED_S
+from neuro.features.freshness.sending.budget import SAVED_S
 from neuro.features.freshness.watching.saved_sites import SavedSite, save_sites
 from tests.applications import editors
 from tests.applications.deployment import HOST, Deployment, open_deployment
@@ -105,11 +105,9 @@ def check_budget(site: Deployment, fill: float, started_s: float) -> None:
     """Compare the origin's log with the budget, which had the share `fill` at the start."""
     requests = site.list_origin_requests()
     checks = [each for each in requests if each.is_background]
-    views = [each for each in requests if each.method == "GET" and not each.is_background]
     spent_s = sum(each.ended_s - each.started_s for each in checks)
     elapsed_s = time.time() - started_s
     income_s = ORIGIN_SHARE * elapsed_s
-    income_s += CLIENT_SHARE * sum(each.ended_s - each.started_s for each in views)
     saved_s = fill * ORIGIN_SHARE * SAVED_S
     print(f"{len(checks)} checks took {spent_s:.0f} s of {elapsed_s:.0f} s")
     # Prefetches of other URLs may run in parallel.

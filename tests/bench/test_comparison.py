@@ -230,7 +230,7 @@ def test_all_servers_respond_correctly_and_faulty_ones_are_detected(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(run, "FILL_REQUESTS_PER_MIB", 4)
-    monkeypatch.setattr(measure, "pick_page", lambda _: 0)
+    monkeypatch.setattr(measure, "pick_page", lambda *_: 0)
     for kind in (
         NginxThatDoesNotStart,
         NginxWithoutLogins,

@@ -5,6 +5,7 @@ It also provides the queues through which other features send background request
 from __future__ import annotations
 
 from dataclasses import replace
+from itertools import compress
 from typing import TYPE_CHECKING, Final
 
 from neuro.abi.records import Finding
@@ -35,7 +36,6 @@ if TYPE_CHECKING:
     from collections.abc import (
         AsyncIterator,
         Callable,
-        Container,
         Iterator,
         Sequence,
     )
@@ -147,7 +147,7 @@ class FreshnessFeature(Feature):
             self.rates.record(previous, now_s, is_changed=is_changed, omitted_count=omitted_count)
 
     def _record_client_time(self, fetched: FetchedObject) -> None:
-        """Credit a site's budget for background requests with a share of the origin time that its
+        """Credit a site's prefetch budget with a share of the origin time that its
         clients have caused.
 
         The engine's report of a background fetch does not show whether that was a prefetch, which
@@ -177,20 +177,28 @@ class FreshnessFeature(Feature):
         self.results.listeners.insert(0, lambda fetched: before(fetched.key, fetched.report))
         self.results.listeners.append(lambda fetched: after(fetched.key, fetched.report))
 
-    def find_partial_listing(self, key: bytes) -> Container[bytes] | None:
-        """Return the cache keys in the sitemap of this key's site, if the background checks cannot
-        fetch all of those pages or have not done so yet.
-
-        Prefetching can then fetch the ones that visitors are likely to open. Returns None
-        otherwise, and if another node schedules the site's checks.
+    def may_lack_listed_pages(self, key: bytes) -> bool:
+        """Whether this key's site has checks that may leave pages of its sitemap uncached or
+        expired: the sitemap is too large, the cache is too small, or they have not finished yet.
         """
         title = self._edge.sites.find_title(split_key(key).authority)
+        if title not in self.watchers.sites:
+            return False
         watcher = self.watchers.by_site.get(title)
-        if watcher is None:
-            return None
-        plan = watcher.plan
-        is_partial = plan.pages.is_partial or plan.queue.count(Reason.REQUIRED) > 0
-        return plan.pages.entries if is_partial else None
+        if watcher is not None and watcher.plan.queue.count(Reason.REQUIRED):
+            return True
+        if not self.watchers.lists.is_complete(title):
+            return True
+        return bool(self._edge.store.slab.eviction()["has_been_full"])
+
+    def select_listed(self, keys: Sequence[bytes]) -> list[bytes]:
+        """Return those cache keys of one site that its sitemap lists."""
+        if not keys:
+            return []
+        sites = self._edge.sites
+        site_id = sites.find_id(sites.find_title(split_key(keys[0]).authority))
+        targets = [split_key(key).target for key in keys]
+        return list(compress(keys, self._checked.find_listed(site_id, targets)))
 
     async def forget_urls(self, prefixes: tuple[bytes, ...]) -> None:
         """Erase what the background checks have learned from clients' requests about the URLs with

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Protocol
 
 if TYPE_CHECKING:
     from asyncio import Future
-    from collections.abc import Callable, Container, Mapping
+    from collections.abc import Callable, Mapping, Sequence
 
     from neuro.abi.records import FetchReport
     from neuro.edge.background_fetcher import BackgroundFetcher
@@ -42,11 +42,11 @@ class Payment(Protocol):
 
 class Budget(Protocol):
     """A token bucket that limits how much of its origin's response time a site may use for
-    background requests, such as prefetches.
+    prefetches.
     """
 
     @property
-    def prefetch_fill(self) -> float:
+    def fill(self) -> float:
         """The fraction of the site's origin time for prefetches that is still unspent, up to 1."""
 
     def prepay(self) -> Payment | None:
@@ -115,7 +115,8 @@ class Freshness(Protocol):
     def watches_all_sites(self) -> bool: ...
     def listen_to_fetches(self, *, before: FetchListener, after: FetchListener) -> None: ...
     def record_accesses(self, block: bytes) -> None: ...
-    def find_partial_listing(self, key: bytes) -> Container[bytes] | None: ...
+    def may_lack_listed_pages(self, key: bytes) -> bool: ...
+    def select_listed(self, keys: Sequence[bytes]) -> list[bytes]: ...
     async def forget_urls(self, prefixes: tuple[bytes, ...]) -> None: ...
 
 

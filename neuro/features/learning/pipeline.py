@@ -149,7 +149,7 @@ class Pipeline(Service):
         self.visitors.view_listeners.append(self._images.record_views)
         self.speculation = SpeculationRules(
             edge,
-            fetcher,
+            freshness,
             self.predictor,
             self._cached,
             self.visitors,
@@ -157,9 +157,7 @@ class Pipeline(Service):
             self._catch_up,
             partial(is_served_stale, edge.engine),
         )
-        self._links = ListedLinks(
-            self.predictor, self.scheduler, store.slab, freshness.find_partial_listing
-        )
+        self._links = ListedLinks(self.predictor, self.scheduler, store.slab, freshness)
         self._freshness = freshness
         self._purged: list[Selector] = []
         self._navigation = self.predictor.navigation

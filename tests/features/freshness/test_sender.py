@@ -150,9 +150,21 @@ async def test_limits_of_the_node_cover_checks_and_prefetches(
                 pass
 
 
-async def test_overdrawn_budget_stops_prefetches_but_not_warming(origin: ScriptedOrigin) -> None:
+async def test_checks_and_prefetches_do_not_spend_each_others_budget(
+    origin: ScriptedOrigin,
+) -> None:
     async with run_sender(origin) as (sender, site):
-        sender.open_queue(site).budget.pay_for_prefetch(100)
+        for_checks = sender.open_queue(site).budget
+        for_checks.set_share(0.05)
+        for_checks.charge(for_checks.capacity_s)
+        assert sender.open_budget(BASE).prepay() is not None
+        sender.open_budget(BASE).record_client_time(1_000)
+        assert for_checks.level_s == 0
+
+
+async def test_overdrawn_budget_stops_prefetches_but_not_warming(origin: ScriptedOrigin) -> None:
+    async with run_sender(origin) as (sender, _):
+        sender.open_budget(BASE).pay(100)
         sender.warm(BASE, warming := Job(), 60)
         assert prefetch(sender, b"a").was_dropped
         assert warming.fetch is not None

@@ -67,6 +67,7 @@ pub fn plan(miss: *Miss, scratch: *Scratch) Error!Plan {
         miss.loop().shared.purge_history.position();
     if (isSpeculative(&miss.input)) {
         if (!try serveSpeculative(miss, scratch)) {
+            try fetchForClick(miss, scratch);
             try failure.reject(miss, scratch, .prefetch_declined);
         }
         return .handled;
@@ -314,15 +315,30 @@ fn serveSpeculative(miss: *Miss, scratch: *Scratch) Error!bool {
         return true;
     }
     if (decision.action != .revalidate or decision.forward != .stale) return false;
-    if (try serveExpired(miss, scratch, &found)) return true;
-    // The pointer is on the page's link, so a click would soon wait for this revalidation.
-    if (miss.input.snapshot.settings.has_staleness_budget and
-        try expiry.isEligible(&miss.input, scratch) and
-        miss.loop().shared.leases.tryTake(found.object.?.hash, miss.loop().now_ms))
-    {
-        background.revalidate(miss, found.object.?);
+    return serveExpired(miss, scratch, &found);
+}
+
+/// Start the fetch for which the click after a declined prefetch would wait. The page must have
+/// expired under a staleness budget, or be uncached and in the sitemap.
+fn fetchForClick(miss: *Miss, scratch: *Scratch) Error!void {
+    const input, const loop = .{ &miss.input, miss.loop() };
+    if (findBypassReason(input) != null or !try expiry.isEligible(input, scratch)) return;
+    const found, const decision = try findAsVisit(input, scratch);
+    if (found.object) |object| {
+        if (decision.action != .revalidate or decision.forward != .stale) return;
+        if (!input.snapshot.settings.has_staleness_budget) return;
+        if (!loop.shared.leases.tryTake(object.hash, loop.now_ms)) return;
+        background.revalidate(miss, object);
+    } else if (decision.may_collapse and publishing.isListed(input)) {
+        const key = std.mem.trimEnd(u8, input.primaryKey(), implicit_vary.key_suffix);
+        background.startForKey(miss, key, .fill);
     }
-    return false;
+}
+
+/// Look up a browser's prefetch like the click that may follow it.
+fn findAsVisit(input: *const Input, scratch: *Scratch) Scratch.Error!Decided {
+    return try findForBrowserPrefetch(input, scratch) orelse
+        findAndDecideFor(input, scratch, input.request.message);
 }
 
 /// Return the cached page for a browser prefetch that the node's speculation rules have caused,
@@ -330,8 +346,7 @@ fn serveSpeculative(miss: *Miss, scratch: *Scratch) Error!bool {
 /// such a prefetch may receive.
 pub fn findSpeculative(input: *const Input, scratch: *Scratch) Scratch.Error!?Decided {
     if (findBypassReason(input) != null) return null;
-    const result = try findForBrowserPrefetch(input, scratch) orelse
-        try findAndDecideFor(input, scratch, input.request.message);
+    const result = try findAsVisit(input, scratch);
     const object = result[0].object orelse return null;
     if (!mayBrowserKeep(input, object)) return null;
     return if (browser_prefetch.mayReceive(&input.snapshot.request, object)) result else null;

@@ -381,6 +381,21 @@ pub fn set_publication(
     urls.set(site_id, encoded.bytes) catch urls.remove(site_id);
 }
 
+/// Return whether a site's sitemap lists each of these request targets.
+pub fn find_listed(
+    engine: *Engine,
+    scratch: *Scratch,
+    site_id: u32,
+    targets: []const []const u8,
+) ![]const bool {
+    const results = try scratch.alloc(bool, targets.len);
+    for (targets, results) |target, *is_listed| {
+        const hash = published_urls.hashTarget(target);
+        is_listed.* = hash != null and engine.shared.published_urls.isListed(site_id, hash.?);
+    }
+    return results;
+}
+
 /// Whether the response at a primary or variant key was fetched before its page last changed.
 pub fn is_outdated(engine: *Engine, key: []const u8) bool {
     const object = object_registration.acquire(engine.slab, key, false) orelse return false;

@@ -9,8 +9,9 @@ from __future__ import annotations
 from typing import Final
 
 from neuro.engine.cache.change_rates import RECENT
+from neuro.util.scaled_clock import to_traffic_s
 
-PARALLEL_S: Final = 2.0
+PARALLEL_S: Final = to_traffic_s(2.0)
 PARALLEL_MAX: Final = 48
 """The most prefetches that may be in flight to one origin, however fast it is. A site also has a
 limit on all of its concurrent background requests, and most of that must remain for the

@@ -77,10 +77,6 @@ share of the site's budget of origin time is left.
 Any client can forge a session, and must not be able to spend the time that is needed for pages
 whose sitemap entries change.
 """
-PREFETCH_RESERVE: Final = 0.5
-"""Prefetches stop when a site's budget of origin time has fallen to this share of its daily
-allowance. The rest is kept for checking pages for changes.
-"""
 LARGE_SITE_RESERVE: Final = 0.6
 """On a site whose budget of origin time refills too slowly to keep all pages cached, uncached pages
 are fetched in advance only while more than this share of the budget is left. The rest is kept for
@@ -167,7 +163,6 @@ class RequestQueue:
 
     def __init__(self, budget: OriginBudget) -> None:
         self.budget = budget
-        budget.prefetch_reserve = PREFETCH_RESERVE
         self.reserves = RESERVES
         self._heaps: dict[Reason, list[Request]] = {}
         self._requests: dict[tuple[Reason, bytes], Request] = {}

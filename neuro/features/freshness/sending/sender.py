@@ -30,6 +30,7 @@ from neuro.features.freshness.sending.budget import OriginBudget
 from neuro.features.freshness.sending.origin_load import OriginLoad
 from neuro.features.freshness.sending.pace import Pace
 from neuro.features.freshness.sending.pause import BUSY_STATUSES, Pause, is_failure
+from neuro.features.freshness.sending.prefetch_budget import PrefetchBudget
 from neuro.features.freshness.sending.queue import JOBS, Reason, Request, RequestQueue
 from neuro.util.key_parts import split_key
 from neuro.util.scaled_clock import get_time_scale, to_real_s
@@ -215,6 +216,7 @@ class Sender(Service):
         self._get_sites = get_sites
         self._cpu = cpu
         self._queues: dict[str, RequestQueue] = {}
+        self._prefetch_budgets: dict[str, PrefetchBudget] = {}
         self._origins: dict[str, Origin] = {}
         self._waiting: dict[RequestQueue, set[str]] = {}
         """The site queues that have prefetches or cache warming requests waiting, in the order in
@@ -271,15 +273,10 @@ class Sender(Service):
         """
         return self._open_named_host(site.rules.title, _name_origin(site, key))
 
-    def open_budget(self, key: bytes) -> OriginBudget | None:
-        """Return the up-to-date budget of origin time for the background requests of the site to
-        which a cache key belongs, or None if there is no such site.
-        """
-        if (site := self._find_site(key)) is None:
-            return None
-        budget = self.open_queue(site).budget
-        budget.refill(monotonic())
-        return budget
+    def open_budget(self, key: bytes) -> PrefetchBudget | None:
+        """Return the prefetch budget of a cache key's site, or None if there is no such site."""
+        site = self._find_site(key)
+        return None if site is None else self._open_named_budget(site.rules.title)
 
     def retain_sites(self, sites: Sequence[Site]) -> None:
         """Drop the background request queues, rate limits and pauses of all sites and origins other
@@ -288,12 +285,21 @@ class Sender(Service):
         titles = {site.rules.title for site in sites}
         names = {each.url or site.rules.title for site in sites for each in site.origins.sets}
         self._queues = {title: each for title, each in self._queues.items() if title in titles}
+        budgets = self._prefetch_budgets.items()
+        self._prefetch_budgets = {title: each for title, each in budgets if title in titles}
         self._origins = {name: each for name, each in self._origins.items() if name in names}
         for origin in self._origins.values():
             origin.hosts = {title: each for title, each in origin.hosts.items() if title in titles}
 
     def _find_site(self, key: bytes) -> Site | None:
         return self._get_sites().find(split_key(primary_of(key)).authority)
+
+    def _open_named_budget(self, title: str) -> PrefetchBudget:
+        if title not in self._prefetch_budgets:
+            self._prefetch_budgets[title] = PrefetchBudget(monotonic())
+        budget = self._prefetch_budgets[title]
+        budget.advance(monotonic())
+        return budget
 
     def _open_origin(self, site: Site, key: bytes = b"") -> Origin:
         return self._open_named(_name_origin(site, key))
@@ -483,7 +489,10 @@ class Sender(Service):
                 self._drop(request, "paused")
             elif request.deadline_s <= monotonic():
                 self._drop(request, "late")
-            elif request.reason == Reason.PREFETCH and queue.budget.is_overdrawn:
+            elif (
+                request.reason == Reason.PREFETCH
+                and self._open_named_budget(request.site_title).is_overdrawn
+            ):
                 self._drop(request, "budget")
             elif origin.is_full:
                 postponed.append(request)
@@ -580,7 +589,7 @@ class Sender(Service):
         """Return, by site name, the unspent fraction of the origin time that the site's prefetches
         may use.
         """
-        return {title: queue.budget.prefetch_fill for title, queue in self._queues.items()}
+        return {title: budget.fill for title, budget in self._prefetch_budgets.items()}
 
 
 def _record_status(host: VirtualHost, key: bytes, status: int, retry_after_s: int) -> None:

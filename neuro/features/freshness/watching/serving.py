@@ -125,6 +125,11 @@ class Lists:
         for title in self._histories.by_site.keys() - self._served.keys():
             self.update(title)
 
+    def is_complete(self, title: str) -> bool:
+        """Whether a site's list is known to have all pages of its sitemap."""
+        served = self._served.get(title)
+        return served is not None and served.checked.age_s_max > 0
+
     def record_revalidations(self, title: str, count: int, age_s: float) -> None:
         """Count revalidations of files within their TTL toward the site's limit on them. They count
         only if the files, which were `age_s` old, had been marked as outdated after an edit of the

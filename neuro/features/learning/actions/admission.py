@@ -166,7 +166,7 @@ class Admission:
         """
         if reason in self.disabled or (budget := self._open_budget(key)) is None:
             return inf
-        return self.compute_threshold(budget.prefetch_fill) + self._price_size(size_bytes)
+        return self.compute_threshold(budget.fill) + self._price_size(size_bytes)
 
     def meets_price(self, key: bytes, p: float, size_bytes: int) -> bool:
         """Whether to prefetch an object that is used with probability `p` while it is fresh."""
@@ -181,9 +181,9 @@ class Admission:
         """
         if "prefetch" in self.disabled or (budget := self._open_budget(key)) is None:
             return inf
-        odds = self.compute_threshold(budget.prefetch_fill)
+        odds = self.compute_threshold(budget.fill)
         if fills_unused_space:
-            odds = _compute_budget_price(budget.prefetch_fill) - THRESHOLD_MIN
+            odds = _compute_budget_price(budget.fill) - THRESHOLD_MIN
         return odds / (1 + odds)
 
     def meets_lowest_price(self, p: float, size_bytes: int) -> bool:

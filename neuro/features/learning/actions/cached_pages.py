@@ -21,7 +21,7 @@ from neuro.abi.records import Reference
 from neuro.engine.cache.http_messages import NO_DIRECT_HIT, SOFT_PURGED
 from neuro.engine.cache.key import primary_of, to_reference
 from neuro.features.learning.actions.page_rules import may_add_header
-from neuro.features.learning.sessions.object_reader import is_html, is_image
+from neuro.features.learning.sessions.object_reader import is_html, is_image, is_page
 from neuro.util.bounded_table import BoundedTable
 
 if TYPE_CHECKING:
@@ -56,8 +56,6 @@ class CachedPage:
     """The length and the CRC-32C of the body in one number, which shows whether the content has
     changed. `digestOf` in the engine's browser_prefetch.zig computes the same value.
     """
-    reference_bytes: int
-    """The bytes that the page's URL takes in the JSON list of pages for a browser to prefetch."""
     is_page: bool
     """Whether the response is an HTML page that works the same if the browser has prefetched it."""
     is_cached_by_browsers: bool
@@ -149,6 +147,13 @@ class CachedPages:
         finally:
             stored.release()
 
+    def may_become_page(self, key: bytes) -> bool:
+        """Whether an uncached URL of the sitemap is expected to be a public HTML page."""
+        site = self._fetcher.find_public_site(key)
+        if site is None or not is_page(key) or not site.decisions.may_be_shared(key):
+            return False
+        return not may_add_header(site.rules.config, key, "clear-site-data")
+
     def find_age_s(self, key: bytes) -> int:
         """Return how long a URL has been cached, or 0 if it is not."""
         if (primary := self._slab.acquire(key, touch=False)) is None:
@@ -212,16 +217,14 @@ class CachedPages:
     def _record(
         self, key: bytes, stored: Object, primary_handle: int, *, serves: bool
     ) -> CachedPage:
-        reference = encode_basestring_ascii(to_reference(key.decode("latin-1")))
-        is_page = stored.status == HTTPStatus.OK and is_html(stored.headers)
+        is_document = stored.status == HTTPStatus.OK and is_html(stored.headers)
         page = self._results[key, self._variant] = CachedPage(
             primary_handle=primary_handle,
             stored_key=stored.key,
             handle=stored.handle,
-            entry=self._make_reference(key, primary_handle, stored, reference),
+            entry=self._make_reference(key, primary_handle, stored, quote_reference(key)),
             digest=(stored.body_length or 0) << 32 | stored.body_crc32c,
-            reference_bytes=len(reference) - len('""'),
-            is_page=is_page and not self._clears_site_data(key, stored),
+            is_page=is_document and not self._clears_site_data(key, stored),
             is_cached_by_browsers=bool(_BROWSER_TTL.search(b"\n" + stored.headers.lower())),
             is_confirmed=serves,
             is_hit=serves,
@@ -245,6 +248,11 @@ class CachedPages:
     ) -> Reference:
         hashes = self._slab.hash(key)[0], self._slab.hash(stored.key)[0]
         return Reference(*hashes, primary_handle, stored.handle, url)
+
+
+def quote_reference(key: bytes) -> str:
+    """Return the path and the query of a cache key as a JSON string."""
+    return encode_basestring_ascii(to_reference(key.decode("latin-1")))
 
 
 def _had_ttl(stored: Object) -> bool:

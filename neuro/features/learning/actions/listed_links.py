@@ -2,7 +2,7 @@
 
 This matters if the node cannot keep all pages of a sitemap cached, because the origin is too slow
 or the cache too small. A link alone never permits a request, because it may be an action, such as a
-logout. Only the node that checks a site for changes knows its sitemap.
+logout.
 
 A page's links are ranked again at later views, because the sitemap, the cache or the prefetch
 budget may have changed since the first one.
@@ -12,20 +12,20 @@ from __future__ import annotations
 
 from collections import deque
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from neuro.abi.constants import AccessFlag
 from neuro.engine.access_log_feed import RECORD, RECORD_BYTES, RECORD_FLAGS_OFFSET
 from neuro.engine.cache.key import primary_of
-from neuro.engine.cpu_budget import Level
 from neuro.features.learning.actions.owner_relay import Offer
 from neuro.features.learning.candidates.page_reader import COUNTED_LINKS_MAX
 from neuro.util.bounded_table import BoundedTable
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Container, Iterator
+    from collections.abc import Iterator
 
     from neuro.features.learning.actions.scheduler import PrefetchScheduler
+    from neuro.features.learning.freshness_interface import Freshness
     from neuro.features.learning.predictor import Predictor
     from neuro.native import Slab, Url
 
@@ -37,30 +37,24 @@ COVERED_MAX: Final = 4_096
 _VIEW_FLAGS: Final = AccessFlag.PAGE_VIEW | AccessFlag.OPEN
 
 
+class _View(NamedTuple):
+    page: Url
+    handle: int
+    client: int
+
+
 class ListedLinks:
     """Collects page views, and proposes to prefetch the sitemap pages that they link to."""
 
     def __init__(
-        self,
-        predictor: Predictor,
-        scheduler: PrefetchScheduler,
-        slab: Slab,
-        find_listing: Callable[[bytes], Container[bytes] | None],
+        self, predictor: Predictor, scheduler: PrefetchScheduler, slab: Slab, freshness: Freshness
     ) -> None:
-        """Create an empty queue of page views whose links are to be ranked for prefetching.
-
-        Args:
-            find_listing: Returns the cache keys in the sitemap of a key's site. It returns None
-                unless this node knows the sitemap and cannot keep all of its pages cached.
-        """
         self._predictor = predictor
         self._scheduler = scheduler
         self._slab = slab
-        self._find_listing = find_listing
-        self._views: deque[tuple[int, int]] = deque(maxlen=VIEWS_MAX)
-        """The page views whose links have yet to be ranked for prefetching, as pairs of the page's
-        cache handle and the client.
-        """
+        self._freshness = freshness
+        self._views: deque[_View] = deque(maxlen=VIEWS_MAX)
+        """The page views whose links have yet to be ranked."""
         self._covered_s: BoundedTable[int, float] = BoundedTable(COVERED_MAX)
         """The Unix time until which a page need not be proposed again, by the hash of its key."""
 
@@ -71,7 +65,24 @@ class ListedLinks:
         for index, flags in enumerate(block[RECORD_FLAGS_OFFSET::RECORD_BYTES]):
             if flags & _VIEW_FLAGS == _VIEW_FLAGS:
                 _, _, client, _, handle, *_ = RECORD.unpack_from(block, index * RECORD_BYTES)
-                self._views.append((handle, client))
+                self._record_view(handle, client)
+
+    def _record_view(self, handle: int, client: int) -> None:
+        """Queue a view once its page is parsed. Even under load, that is worthwhile at a page's
+        first view, because the links of popular pages are usually cached.
+        """
+        documents = self._predictor.documents
+        page = self._find_page(handle)
+        if page is None or self._predictor.loads.get_load(page.site).view_share < 1:
+            return
+        if not self._freshness.may_lack_listed_pages(page.key):
+            return
+        queue = partial(self._views.append, _View(page, handle, client))
+        if documents.get_links(handle) is None:
+            documents.parse(page, handle, was_served=False)
+            if documents.call_when_parsed(handle, queue):
+                return
+        queue()
 
     def offer_links(self) -> Iterator[None]:
         """Propose prefetches of the sitemap pages that the recently viewed pages link to.
@@ -80,21 +91,14 @@ class ListedLinks:
         state of the cache. Yields after each step, so that other work can run.
         """
         predictor = self._predictor
-        clients = dict(self._views)
+        views = {view.handle: view for view in self._views}
         self._views.clear()
         found = []
-        for handle, client in clients.items():
+        for page, handle, client in views.values():
             yield
-            page = self._find_page(handle)
-            if page is None or predictor.loads.get_load(page.site).level == Level.OVERLOAD:
-                continue
-            if (listing := self._find_listing(page.key)) is None:
-                continue
             if (links := predictor.documents.get_links(handle)) is None:
-                retry = partial(self._views.append, (handle, client))
-                predictor.documents.call_when_parsed(handle, retry)
                 continue
-            listed = {key for key in links.list_first(COUNTED_LINKS_MAX) if key in listing}
+            listed = set(self._freshness.select_listed(links.list_first(COUNTED_LINKS_MAX)))
             for key in listed:  # Only known URLs are ranked.
                 predictor.objects.add(key, is_document=True, is_listed=True)
             if listed and (pages := predictor.navigation.predict_pages([page.key_hash], True)):

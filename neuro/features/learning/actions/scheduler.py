@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Final
 
 from neuro import native
 from neuro.abi.records import FetchOutcome
-from neuro.edge.background_fetcher import STALE_HIT_S
+from neuro.edge.background_fetcher import STALE_HIT_S, PrefetchValue
 from neuro.engine.cpu_budget import Level
 from neuro.features.learning.actions.admission import Admission, MovingMean, Outcomes
 from neuro.features.learning.actions.expiry import count_requests_min
@@ -228,10 +228,10 @@ class PrefetchScheduler(Service):
             return 0
         if (owner := self.relay.find_owner(offer.key)) is None:
             return self._consider_own(offer)
-        if until_s := self._find_covered_s(offer):
-            return until_s
-        self.relay.pass_offer(owner, offer)
-        return 0
+        value = self._assess(offer)
+        if value.gain:
+            self.relay.pass_offer(owner, offer)
+        return value.until_s
 
     def consider_subresource(self, key: bytes, headers: Headers) -> None:
         """Consider prefetching a stylesheet, script or image that a page loads.
@@ -255,15 +255,12 @@ class PrefetchScheduler(Service):
             return 0
         if self._cpu.is_saturated or not self._meets_price(offer):
             return 0
-        if (until_s := self._find_covered_s(offer)) or self.relay.find_owner(offer.key):
-            return until_s
-        found = self.fetcher.peek_public(offer.key, offer.headers, is_listed=offer.is_listed)
-        if found is None or not found.fetch_gain:
+        if self.relay.find_owner(offer.key):
             return 0
-        # A copy that would be served stale is worth only the risk that a fetch removes.
-        offer = offer._replace(p=found.fetch_gain * offer.p)
-        if not self._meets_price(offer, is_cached=bool(found.handle)):
-            return 0
+        value = self._assess(offer)
+        offer = offer._replace(p=value.gain * offer.p)
+        if not (value.gain and self._meets_price(offer, is_cached=value.is_cached)):
+            return value.until_s
         self._start_client_window()
         if self._unused_counts[offer.client] >= CLIENT_FETCHES_MAX:
             self._client_limited_count += 1
@@ -289,19 +286,17 @@ class PrefetchScheduler(Service):
             return offer.p >= self.compute_listed_p_min(offer.key, is_cached=is_cached)
         return self.admission.meets_price(offer.key, offer.p, offer.size_bytes)
 
-    def _find_covered_s(self, offer: Offer) -> float:
-        """Return the Unix time until which a prefetch of a URL is pointless, for example because it
-        is cached or already being fetched. Returns 0 if a prefetch could avoid a miss now.
-        """
+    def _assess(self, offer: Offer) -> PrefetchValue:
+        """Return what a prefetch would gain. The first two cases save a dry run in the engine."""
         now_s = self.get_now_s()
         if offer.key in self._keys:
-            return now_s + STALE_HIT_S
+            return PrefetchValue(now_s + STALE_HIT_S)
         if (stored := self._slab.acquire(offer.key, touch=False)) is not None:
             expires_s = 0 if stored.flags & native.VARIANTS else stored.expires
             stored.release()
             if expires_s > now_s and not self.fetcher.is_outdated(offer.key):
-                return expires_s
-        return self.fetcher.find_covered_s(offer.key, offer.headers, is_listed=offer.is_listed)
+                return PrefetchValue(expires_s)
+        return self.fetcher.assess_prefetch(offer.key, offer.headers, is_listed=offer.is_listed)
 
     def _start_client_window(self) -> None:
         if abs(self.get_now_s() - self._counted_s) >= to_real_s(CLIENT_WINDOW_S):

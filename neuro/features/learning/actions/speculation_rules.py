@@ -1,8 +1,8 @@
 """Computes the speculation rules with which browsers prefetch the likely next pages.
 
 The rules list predicted pages to prefetch at once, and linked pages to prefetch on hover. All of
-them are public and cached. A request for one is therefore harmless even if a service worker removes
-the header that marks it as a prefetch. At most, it then revalidates a page that has expired.
+them are public, and cached or in the sitemap. A request for one is therefore harmless even if a
+service worker removes the header that marks it as a prefetch.
 
 The rules must not reveal an unlisted URL. They name only pages that the current page, the visitor's
 earlier pages or the home page link to. The click counts and GPT-2 rank these pages, but cannot add
@@ -29,6 +29,7 @@ from neuro import native
 from neuro.abi.records import RuleFile, RulesRequest, Validity
 from neuro.edge.background_fetcher import name_of
 from neuro.engine.cpu_budget import Level
+from neuro.features.learning.actions.cached_pages import quote_reference
 from neuro.features.learning.actions.page_rules import may_be_denied
 from neuro.features.learning.actions.rule_file import choose_validity
 from neuro.features.learning.candidates.page_reader import COUNTED_LINKS_MAX
@@ -39,7 +40,6 @@ from neuro.util.tasks import keep_running, run_in_slices
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable, Iterator
 
-    from neuro.edge.background_fetcher import BackgroundFetcher
     from neuro.edge.service import EdgeService
     from neuro.edge.sites.site import Site
     from neuro.engine.cpu_budget import Load
@@ -49,6 +49,7 @@ if TYPE_CHECKING:
     from neuro.features.learning.actions.cached_pages import CachedPage, CachedPages
     from neuro.features.learning.actions.visitors import Visitors
     from neuro.features.learning.candidates.page_reader import Links
+    from neuro.features.learning.freshness_interface import Freshness
     from neuro.features.learning.predictor import Predictor
     from neuro.native import NextPages, Url
 
@@ -127,7 +128,7 @@ class SpeculationRules(Service):
     def __init__(
         self,
         edge: EdgeService,
-        fetcher: BackgroundFetcher,
+        freshness: Freshness,
         predictor: Predictor,
         cached: CachedPages,
         visitors: Visitors,
@@ -144,7 +145,8 @@ class SpeculationRules(Service):
         """
         self._cpu = edge.access.cpu
         self._clock = edge.clock
-        self._fetcher = fetcher
+        self._freshness = freshness
+        self._fetcher = freshness.fetcher
         self._predictor = predictor
         self._visitors = visitors
         self._learned = learned
@@ -310,11 +312,13 @@ class SpeculationRules(Service):
         """Whether the node has the CPU time to compute which links of a page browsers prefetch.
 
         Under load, this is skipped for the first visitor of a page that was not cached, because
-        most such pages have no second visitor.
+        most such pages have no second visitor, unless a hover may save that visitor a miss.
         """
         if load.level == Level.LOW or (page is not None and page.views > 0):
             return True
-        return load.view_share == 1 and self._cached.find_age_s(key) > NEW_PAGE_S
+        return load.view_share == 1 and (
+            self._cached.find_age_s(key) > NEW_PAGE_S or self._freshness.may_lack_listed_pages(key)
+        )
 
     def _read_page(self, page: Url | None, handle: int) -> Url | None:
         """Return the predictor's entry for the URL of a cached page, and start parsing its HTML for
@@ -361,7 +365,7 @@ class SpeculationRules(Service):
         own = self._find_own_source(view)
         sources = [own] if own else []
         predicted = self._select_predicted(view, sources)
-        linked = self._select_linked(view, own.links) if own else []
+        linked, uncached = self._select_linked(view, own.links) if own else ([], [])
         is_shared = own is not None and len(view.history) == 1
         names = self._predictor.objects.variants.get_selecting_names(name_of(view.site))
         file = RuleFile(
@@ -372,25 +376,33 @@ class SpeculationRules(Service):
             sources=[source.page.entry for source in sources],
             predicted=[page.entry for page in predicted],
             linked=[page.entry for page in linked],
+            uncached=uncached,
         )
         view.query.reply(file)
 
-    def _select_linked(self, view: _View, links: Links) -> list[CachedPage]:
-        """Return the cached pages that a page links to, for the browser to prefetch on hover.
+    def _select_linked(self, view: _View, links: Links) -> tuple[list[CachedPage], list[str]]:
+        """Return the links for the browser to prefetch on hover: cached pages, and the quoted URLs
+        of the sitemap's other pages.
 
         They are in document order, and end once their URLs exceed `LINK_BYTES_MAX` in total.
         """
-        pages = []
-        size_bytes = 0
-        for link in links.list_first(COUNTED_LINKS_MAX):
-            page = self._find_page(link, view)
-            if page is None:
+        keys = links.list_first(COUNTED_LINKS_MAX)
+        listed = set(self._freshness.select_listed(keys))
+        pages, uncached = [], []
+        left_bytes = LINK_BYTES_MAX
+        for key in keys:
+            page = self._find_page(key, view)
+            if page is None and not (key in listed and self._cached.may_become_page(key)):
                 continue
-            size_bytes += page.reference_bytes
-            if size_bytes > LINK_BYTES_MAX:
+            url = page.entry.url if page else quote_reference(key)
+            left_bytes -= len(url) - len('""')
+            if left_bytes < 0:
                 break
-            pages.append(page)
-        return pages
+            if page:
+                pages.append(page)
+            else:
+                uncached.append(url)
+        return pages, uncached
 
     def _select_predicted(self, view: _View, sources: list[_Source]) -> list[CachedPage]:
         """Return the likely next pages that a browser should prefetch at once.

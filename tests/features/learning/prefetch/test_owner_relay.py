@@ -13,7 +13,7 @@ from neuro.cluster.coordination.member_calls import CallFailed
 from neuro.edge.peers.settings import LEARNED_BYTES_MAX
 from neuro.engine.learned_values import LearnedValues
 from neuro.engine.settings import PredictionSettings
-from neuro.features.freshness.sending.budget import CAPACITY_S_MIN
+from neuro.features.freshness.sending.prefetch_budget import CAPACITY_S_MIN
 from neuro.features.learning.actions.owner_relay import ITEMS_MAX, PASS_TO_OWNER
 from tests.support.edge import run_edge
 from tests.support.peer_cluster import PATIENT, PeerCluster, run_cluster

@@ -16,7 +16,7 @@ from neuro.config.sites.schema import KeyConfig, SiteConfig
 from neuro.config.sites.site_value_types import OriginEntry
 from neuro.engine.cache.key import to_reference
 from neuro.engine.settings import PredictionSettings
-from neuro.features.freshness.sending import budget
+from neuro.features.freshness.sending import budget, prefetch_budget
 from tests.support.edge import StartEdge, poll_until
 from tests.support.explain import explain
 from tests.support.prefetch import AGENT, GENEROUS, OWN, TTL_S, request_many
@@ -236,7 +236,7 @@ def predict_traps(predictor: Any, traps: Iterator[bytes]) -> list[Any]:
 async def test_poisoned_predictor_stays_within_the_budget(
     origin: ScriptedOrigin, start_edge: StartEdge, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(budget, "CAPACITY_S_MIN", CAPACITY_S)
+    monkeypatch.setattr(prefetch_budget, "CAPACITY_S_MIN", CAPACITY_S)
     origin.gives(b"/gate", b"gate", b"Cache-Control: max-age=600")
     for trap in TRAPS:
         origin.gives(trap, b"trap", b"Cache-Control: max-age=1")

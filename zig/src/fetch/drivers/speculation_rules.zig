@@ -2,8 +2,8 @@
 //! and adds the header that refers to them to each cached page.
 //!
 //! neuro/features/learning/actions/speculation_rules.py computes a page's *rule file*, and says how
-//! long the engine may keep it. If Python is late, the rules are empty. Each response lists only
-//! the pages of the file that are in the cache at that moment, so a purge need not change any file.
+//! long the engine may keep it. If Python is late, the rules are empty. Each response leaves out
+//! the pages that have left the cache since, so a purge need not change any file.
 //! proxy/prediction/browser_prefetch.zig restricts the requests that the rules cause.
 //!
 //! The node counts a page as displayed when the browser requests its rules. A prerendered page
@@ -244,8 +244,8 @@ fn hashVariant(
 // ---------------------------------------------------------------- the response
 
 /// Send speculation rules, the JSON document that lists the pages that the browser should prefetch.
-/// Of the candidates in `file`, it lists only those that are cached now and fit into the visitor's
-/// allowance for prefetched bytes. Without a file, it lists no pages.
+/// Of the candidates in `file`, it leaves out those that have left the cache, or exceed the
+/// visitor's allowance for prefetched bytes. Without a file, it lists no pages.
 fn send(miss: *Miss, scratch: *Scratch, file: ?RuleFile) Error!void {
     const exchange = miss.client() orelse return miss.finish();
     const loop = miss.loop();
@@ -319,6 +319,7 @@ fn listLinked(
         if (!lookup.mayBrowserKeep(input, object)) continue;
         try scratch.append(&references, page.url);
     }
+    for (file.uncached) |url| try scratch.append(&references, url);
     return references.items;
 }
 

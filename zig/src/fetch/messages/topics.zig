@@ -292,6 +292,9 @@ pub const RuleFile = struct {
     predicted: []const Reference,
     /// The pages that the browser should prefetch when the pointer hovers over their link.
     linked: []const Reference,
+    /// Further URLs for that rule, as JSON strings. They are in the sitemap and not cached, so a
+    /// hover starts their fetch.
+    uncached: []const []const u8,
 };
 
 /// How long, how often and to whom the engine may serve a page's speculation rules from its cache,

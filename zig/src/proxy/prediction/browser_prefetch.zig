@@ -4,9 +4,9 @@
 //! own key (rules/implicit_vary.zig). fetch/lookup.zig serves them stale responses.
 //!
 //! A prefetch that the node's own speculation rules cause is *speculative*. Those rules name only
-//! public, cached pages, but the cache and the visitor's state may change before the request. It
-//! therefore gets a small cached page or is declined, and never reaches an origin. Browsers mark it
-//! with the tag of the rule. Only those that browser_support.zig lists get rules.
+//! public pages that are cached or in the sitemap, and the visitor's state may change before the
+//! request. It therefore gets a small cached page or is declined, and never reaches an origin.
+//! Browsers mark it with the tag of the rule. Only those in browser_support.zig get rules.
 //!
 //! A service worker can remove that tag, store a prefetched page, or replace a 300 with its
 //! offline page. Pages that a worker fetches therefore have no rules.
@@ -204,6 +204,8 @@ pub fn withoutShieldEdits(
 pub fn mayReceive(request: *const Request, object: *Object) bool {
     if (request.has_session_cookie or request.has(.authorization)) return false;
     if (isForScript(request)) return false;
+    // Chromium ignores this header in a prefetched page, so a logout would have no effect.
+    if (Lines.find(object.headers(), "clear-site-data") != null) return false;
     return isWhole(object, "text/html") and object.bodyLength() <= page_bytes_max;
 }
 

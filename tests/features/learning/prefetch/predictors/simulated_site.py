@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import random
 
-from neuro.features.freshness.sending.budget import OriginBudget
+from neuro.features.freshness.sending.prefetch_budget import PrefetchBudget
 from neuro.features.learning.actions.admission import Admission
 from neuro.features.learning.actions.expiry import DueRefresh, ExpiryPolicy
 from neuro.features.learning.actions.request_history import ObjectState
@@ -17,7 +17,7 @@ class Site:
     """Simplified model of a node: a cache with TTLs, and its clients."""
 
     def __init__(self, *, is_refreshing: bool = True, grace_s: float = 0) -> None:
-        self.budget = OriginBudget(0, 0)
+        self.budget = PrefetchBudget(0)
         self.price = Admission(lambda _: self.budget)
         self.price.mean_bytes.add(100)
         self.price.disabled = () if is_refreshing else ("refresh",)
@@ -55,7 +55,7 @@ class Site:
         life = self.stored.get(handle)
         is_hit = life is not None and life.expires_s > self.now_s
         if not is_hit:
-            self.budget.refill(self.now_s)
+            self.budget.advance(self.now_s)
             self.budget.record_client_time(LATENCY_S)
             self.stored.pop(handle, None)
             handle = self.handles[key] = len(self.handles) + 1_000_000 + self.misses

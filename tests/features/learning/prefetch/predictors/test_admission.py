@@ -8,13 +8,12 @@ from bench.simulation.prediction_annotated_trace import Request, TraceObject
 from bench.simulation.simulated_cache import SimulatedCache
 from neuro.config.sections.policy import PolicyConfig
 from neuro.engine.settings import PrefetchParameters
-from neuro.features.freshness.sending.budget import (
+from neuro.features.freshness.sending.prefetch_budget import (
     CAPACITY_S_MIN,
     CLIENT_SHARE,
     RECENT_S,
-    OriginBudget,
+    PrefetchBudget,
 )
-from neuro.features.freshness.sending.queue import PREFETCH_RESERVE, RequestQueue
 from neuro.features.learning.actions.admission import THRESHOLD_MIN, Admission, PrefetchRecord
 
 KEY = b"http://site.test/"
@@ -25,9 +24,9 @@ BURST = CAPACITY_S_MIN / LATENCY_S + 1
 class Site:
     """One site's budget, and a node's price."""
 
-    def __init__(self, share: float = 0) -> None:
-        self.budget = RequestQueue(OriginBudget(share, 0)).budget
-        self.budget.record_prefetch_cost(LATENCY_S)
+    def __init__(self) -> None:
+        self.budget = PrefetchBudget(0)
+        self.budget.record_cost(LATENCY_S)
         self.admission = Admission(lambda _: self.budget)
 
     @property
@@ -68,14 +67,14 @@ def test_capacity_follows_the_recent_traffic() -> None:
     quiet, busy, formerly_busy = Site(), Site(), Site()
     for site in (busy, formerly_busy):
         site.budget.record_client_time(LATENCY_S, 4_000)
-    formerly_busy.budget.refill(20 * RECENT_S)
+    formerly_busy.budget.advance(20 * RECENT_S)
     assert 0 < quiet.count_admitted(0.99) <= BURST
     assert formerly_busy.count_admitted(0.99) <= BURST
     assert busy.count_admitted(0.99) > 1_000
 
 
 def test_unlikely_listed_pages_leave_the_budget_to_other_prefetches() -> None:
-    site = Site(share=0.05)
+    site = Site()
     count = 0
     while site.admission.compute_listed_p_min(KEY, fills_unused_space=True) <= 0.02:
         site.admission.try_charge(KEY, 0.02)
@@ -84,24 +83,14 @@ def test_unlikely_listed_pages_leave_the_budget_to_other_prefetches() -> None:
     assert site.admission.meets_price(KEY, 0.2, 0)
 
 
-def test_savings_for_checks_do_not_pay_for_more_prefetches() -> None:
-    assert 0 < Site(share=0.05).count_admitted(0.99) <= BURST
-
-
-def test_prefetches_leave_the_half_that_hints_need() -> None:
-    site = Site(share=0.05)
-    site.budget.level_s = PREFETCH_RESERVE * site.budget.capacity_s + 1
-    assert site.count_admitted(1.0) <= 1 / LATENCY_S + 1
-
-
 def test_threshold_rises_as_the_budget_drains_and_falls_as_it_fills() -> None:
     site = Site()
     assert site.count_admitted(0.8)
     assert site.price > 4
     assert site.admit(0.99), "a better candidate is still paid for"
     site.budget.record_client_time(LATENCY_S, 1_000)
-    site.budget.refill(20 * RECENT_S)
-    assert site.admission.compute_threshold(site.budget.prefetch_fill) == THRESHOLD_MIN
+    site.budget.advance(20 * RECENT_S)
+    assert site.admission.compute_threshold(site.budget.fill) == THRESHOLD_MIN
 
 
 def test_price_follows_the_size_and_the_configured_cost() -> None:
@@ -118,11 +107,11 @@ def test_use_before_the_previous_copy_would_have_expired_is_not_refunded() -> No
     assert record is not None
     record.record_hit(99, 300)
     assert (record.was_used, record.saved) == (True, 0)
-    assert site.budget.prefetch_fill < 1
+    assert site.budget.fill < 1
     record.record_hit(100, 300)
     record.record_hit(399, 300)
     assert (record.saved, record.would_expire_s) == (1, 400)
-    assert site.budget.prefetch_fill == pytest.approx(1)
+    assert site.budget.fill == pytest.approx(1)
 
 
 def test_wasted_download_is_charged_until_its_last_byte() -> None:

@@ -8,7 +8,7 @@ import random
 import pytest
 
 from neuro.engine.cpu_budget import Level, Load
-from neuro.features.freshness.sending.budget import CAPACITY_S_MIN, CLIENT_SHARE
+from neuro.features.freshness.sending.prefetch_budget import CAPACITY_S_MIN, CLIENT_SHARE
 from neuro.features.learning.actions.admission import SAMPLES_MAX, Outcomes
 from neuro.features.learning.actions.expiry import (
     ExpiryPolicy,
@@ -50,7 +50,7 @@ def test_abandoned_object_is_refreshed_at_most_once() -> None:
 def test_steady_object_stays_fresh_through_a_lifetime_without_requests() -> None:
     site = Site()
     site.budget.record_client_time(LATENCY_S, 100_000)
-    site.budget.refill = lambda now_s: None  # type: ignore[method-assign]  # The savings stay.
+    site.budget.advance = lambda now_s: None  # The savings stay.
     site.run(200 * TTL_S, {b"front page": 1 / TTL_S})  # 37% of the lifetimes have no request.
     assert site.misses < 0.1 * site.hits
 

@@ -11,7 +11,7 @@ from bench.simulation.prediction_annotated_trace import Request, TraceObject
 from bench.simulation.simulated_cache import SimulatedCache
 from bench.simulation.simulated_origin import BASELINE_LATENCY_S
 from neuro.engine.settings import PrefetchParameters
-from neuro.features.freshness.sending.budget import CAPACITY_S_MIN, CLIENT_SHARE
+from neuro.features.freshness.sending.prefetch_budget import CAPACITY_S_MIN, CLIENT_SHARE
 
 if TYPE_CHECKING:
     from neuro.features.learning.ppo.learner import Mode
