@@ -311,6 +311,12 @@ class Navigation:
         Args:
             is_shared: Whether that peer has seen several clients request the URL.
         """
+    def estimate_links(self, client: int, page: Url, pages: NextPages) -> list[tuple[Url, float]]:
+        """Return the next pages that `page` links to and that may be uncached, likeliest first.
+
+        Each has the probability that any client requests it soon, which the outcomes of earlier
+        calls correct.
+        """
     def pop_page_views(self) -> list[NextPages]:
         """Return a prediction for each page view since the last call."""
     def use_predictions(self, page_views: list[NextPages]) -> None:

@@ -210,6 +210,12 @@ cdef class Navigation:
         known = [url for url in found if url is not None and url.is_page and url.host == page.host]
         return self.page_candidates.predict(known, with_inputs)
 
+    def estimate_links(self, uint64_t client, Url page not None, NextPages pages not None):
+        pages.session = self.sessions.get(client)
+        if pages.session is None or pages.session.is_bot:
+            return []
+        return self.prefetch.estimate_links(page, pages)
+
     def pop_page_views(self):
         found, self.page_views = self.page_views, []
         return found
@@ -292,8 +298,7 @@ cdef class Navigation:
                 remove_votes(&url.relations[i], <uint16_t>tag)
         for group in self.urls.groups.values():
             remove_votes(&group.counts, <uint16_t>tag)
-        for calibration in (self.prefetch.for_subresources, self.prefetch.for_documents,
-                            self.prefetch.for_next_pages):
+        for calibration in self.prefetch.calibrations:
             calibration.forget_client(client)
         self.ended = [session for session in self.ended if session.client != client]
         return self.sessions.pop(client, None) is not None
@@ -417,6 +422,7 @@ cdef class Navigation:
         """Count a view by a client whose other requests are skipped. It causes no prefetch."""
         count_client(self.urls, page, session, False)
         page.requested_s = self.urls.now_s
+        self.prefetch.record_request(session, page)
         if page.is_document and session.page_step.id != page.id:
             self.learn_view(session, page, False)
             session.page_step = Step(page.id, session.position, self.urls.now_s, False, False)

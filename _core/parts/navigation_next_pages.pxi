@@ -207,6 +207,16 @@ cdef inline double estimate_staying(Url page) noexcept:
     return min(1, (page.continued + 4 * estimate_click_rate(page.site)) / (page.views + 4))
 
 
+cdef float weigh_position(Url page, int link) noexcept:
+    """Return how often a link's position is clicked, relative to the mean of 1."""
+    cdef const float *clicks = page.site.position_clicks
+    cdef int i, bucket = link * POSITION_BUCKETS // page.link_count
+    cdef float total = 0
+    for i in range(POSITION_BUCKETS):
+        total += clicks[i]
+    return (POSITION_BUCKETS * clicks[bucket] + 16 * (1.35 - 0.1 * bucket)) / (total + 16)
+
+
 cdef void describe_view(list history, Py_ssize_t at, ViewFeatures *out) noexcept:
     """Write the token of `history[at]`: the view, the click to it, and the site's usual click."""
     cdef Url page = <Url>history[at]
@@ -320,20 +330,11 @@ cdef class PageCandidates:
             item, url = &self.items[i], self.urls.get(self.items[i].id)
             item.shares[<int>LINKED] = (
                 (get_share(&page.shape_group.counts, url.shape) + 0.1)
-                / sqrtf(shape_counts[url.shape % 64]) * self.weigh_position(item.link))
+                / sqrtf(shape_counts[url.shape % 64]) * weigh_position(page, item.link))
             total += item.shares[<int>LINKED]
         for i in range(self.count):
             self.items[i].shares[<int>LINKED] /= total
         return 0
-
-    cdef float weigh_position(self, int link) noexcept:
-        """Return how often a link's position is clicked, relative to the mean of 1."""
-        cdef const float *clicks = self.page.site.position_clicks
-        cdef int i, bucket = link * POSITION_BUCKETS // self.page.link_count
-        cdef float total = 0
-        for i in range(POSITION_BUCKETS):
-            total += clicks[i]
-        return (POSITION_BUCKETS * clicks[bucket] + 16 * (1.35 - 0.1 * bucket)) / (total + 16)
 
     cdef int add_counts(self, list history) except -1:
         cdef Url page = self.page, before
@@ -476,7 +477,7 @@ cdef class PageCandidates:
         out.is_linked_from_previous = (previous is not page
                                        and previous.find_link(url.key_hash) >= 0)
         out.link_position = 1 - item.link / <float>page.link_count if is_linked else 0
-        out.position_click_rate = logf(self.weigh_position(item.link)) if is_linked else 0
+        out.position_click_rate = logf(weigh_position(page, item.link)) if is_linked else 0
         out.linking_pages = is_linked * min(1, site.link_sketch[url.key_hash % LINK_SKETCH_SLOTS]
                                             / (site.parsed_pages + 1.0))
         out.shape_share = sqrtf(get_share(&page.shape_group.counts, url.shape))

@@ -165,7 +165,8 @@ cdef class Candidate:
 cdef class PrefetchCandidates:
     cdef public double probability_min
     cdef UrlTable urls
-    cdef Calibration for_subresources, for_documents, for_next_pages
+    cdef Calibration for_subresources, for_documents, for_next_pages, for_links
+    cdef tuple calibrations
     cdef dict found  # by URL and variant
     cdef uint32_t round
     cdef double horizon_s
@@ -175,7 +176,9 @@ cdef class PrefetchCandidates:
     def __cinit__(self, UrlTable urls not None):
         self.urls, self.found, self.probability_min = urls, {}, 0.05
         self.for_subresources, self.for_documents = Calibration(), Calibration()
-        self.for_next_pages = Calibration()
+        self.for_next_pages, self.for_links = Calibration(), Calibration()
+        self.calibrations = (self.for_subresources, self.for_documents, self.for_next_pages,
+                             self.for_links)
 
     def pop_all(self):
         found, self.found = self.found, {}
@@ -192,7 +195,7 @@ cdef class PrefetchCandidates:
 
     cdef int record_request(self, Session session, Url url) except -1:
         cdef Calibration each
-        for each in (self.for_subresources, self.for_documents, self.for_next_pages):
+        for each in self.calibrations:
             if each.first < each.end:
                 each.learn(self.urls.now_s, self.horizon_s)
                 if session.awaited_bits >> url.id % 64 & 1:
@@ -210,24 +213,45 @@ cdef class PrefetchCandidates:
         return False
 
     cdef int add_next_pages(self, NextPages pages) except -1:
-        cdef Session session = pages.session
-        cdef const float *probabilities = pages.get_probabilities()
+        cdef Sample sample
+        cdef int i
+        for i in range(len(pages.urls)):
+            if self.describe_next_page(pages, i, &sample):
+                self.offer(self.for_next_pages, pages.session, pages.urls[i], &sample,
+                           pages.uses_model())
+        return 0
+
+    cdef list estimate_links(self, Url page, NextPages pages):
+        """Return the viewed page's links that may be uncached, with their probabilities of use."""
+        cdef list found = []
         cdef Sample sample
         cdef Url url
-        cdef int i
-        memset(&sample, 0, sizeof(sample))
-        self.describe_session(session, sample.features)
+        cdef int i, link
         for i in range(len(pages.urls)):
             url = pages.urls[i]
-            if probabilities[i] >= SHARE_MIN / 2 and not self.is_cached(session, url):
-                sample.log_odds = to_log_odds(
-                    probabilities[i] * (url.site.clicks_in_time + 1) / (url.site.clicks + 1))
-                sample.features[5] = sample.log_odds / 2 + 1
-                sample.features[6] = session.find_seen(url.id) > 0
-                sample.features[7] = pages.uses_model()
-                sample.features[8] = log1pf(url.visits) / 3
-                self.offer(self.for_next_pages, session, url, &sample, pages.uses_model())
-        return 0
+            link = page.find_link(url.key_hash)
+            if link >= 0 and self.describe_next_page(pages, i, &sample):
+                # Most of these pages have no clicks yet, so their links' positions matter more.
+                sample.features[9] = 2 * logf(weigh_position(page, link))
+                found.append((url, self.estimate_use(self.for_links, pages.session, url, &sample)))
+        found.sort(key=get_second, reverse=True)
+        return found
+
+    cdef bint describe_next_page(self, NextPages pages, int index, Sample *sample) noexcept:
+        """Describe a next page, or return False if it is cached or too unlikely."""
+        cdef Session session = pages.session
+        cdef Url url = pages.urls[index]
+        cdef float p = pages.get_probabilities()[index]
+        if p < SHARE_MIN / 2 or self.is_cached(session, url):
+            return False
+        memset(sample, 0, sizeof(Sample))
+        self.describe_session(session, sample.features)
+        sample.log_odds = to_log_odds(p * (url.site.clicks_in_time + 1) / (url.site.clicks + 1))
+        sample.features[5] = sample.log_odds / 2 + 1
+        sample.features[6] = session.find_seen(url.id) > 0
+        sample.features[7] = pages.uses_model()
+        sample.features[8] = log1pf(url.visits) / 3
+        return True
 
     cdef int add_successors(self, Session session, Url current) except -1:
         """Add the URLs that the counts expect after the request that was just recorded."""
@@ -352,14 +376,19 @@ cdef class PrefetchCandidates:
     cdef inline bint is_cached(self, Session session, Url url) noexcept:
         return self.is_postponed(url) and url.postponed_variant == self.choose_variant(session, url)
 
-    cdef int offer(self, Calibration calibration, Session session, Url url, const Sample *sample,
-                   bint is_from_model) except -1:
+    cdef double estimate_use(self, Calibration calibration, Session session, Url url,
+                             const Sample *sample) except -1:
+        """Return the probability that any client requests a URL soon, and await the outcome."""
         cdef double now_s = self.urls.now_s, own = calibration.estimate(sample)
         # URLs in constant demand are cached anyway, and would dominate the calibration.
         if now_s - url.requested_s > self.horizon_s / 2:
             calibration.expect(session, url, sample, own, now_s)
         cdef double others = min(1, url.count_recent(now_s) / RATE_WINDOW_S * self.horizon_s)
-        cdef double p = 1 - pow(1 - min(0.995, own), OWN_WEIGHT) * exp(-OTHERS_WEIGHT * others)
+        return 1 - pow(1 - min(0.995, own), OWN_WEIGHT) * exp(-OTHERS_WEIGHT * others)
+
+    cdef int offer(self, Calibration calibration, Session session, Url url, const Sample *sample,
+                   bint is_from_model) except -1:
+        cdef double p = self.estimate_use(calibration, session, url, sample)
         if p < self.probability_min or session.is_remote:
             return 0
         cdef uint32_t variant = self.choose_variant(session, url)

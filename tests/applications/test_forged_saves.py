@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from neuro.features.freshness.sending.budget import SAVED_S
+from neuro.features.freshness.sending.prefetch_budget import CAPACITY_S_MIN, CLIENT_SHARE
 from neuro.features.freshness.watching.saved_sites import SavedSite, save_sites
 from tests.applications import editors
 from tests.applications.deployment import HOST, Deployment, open_deployment
@@ -105,18 +106,21 @@ def check_budget(site: Deployment, fill: float, started_s: float) -> None:
     """Compare the origin's log with the budget, which had the share `fill` at the start."""
     requests = site.list_origin_requests()
     checks = [each for each in requests if each.is_background]
+    views = [each for each in requests if each.method == "GET" and not each.is_background]
     spent_s = sum(each.ended_s - each.started_s for each in checks)
     elapsed_s = time.time() - started_s
     income_s = ORIGIN_SHARE * elapsed_s
+    prefetch_s = CAPACITY_S_MIN + CLIENT_SHARE * sum(v.ended_s - v.started_s for v in views)
     saved_s = fill * ORIGIN_SHARE * SAVED_S
     print(f"{len(checks)} checks took {spent_s:.0f} s of {elapsed_s:.0f} s")
     # Prefetches of other URLs may run in parallel.
     page_checks = [each for each in checks if each.path.startswith(("/story-", "/wp-sitemap"))]
     for earlier, later in itertools.pairwise(page_checks):
         assert later.started_s > earlier.ended_s - 0.01, "two checks at a time"
-    assert spent_s <= saved_s + income_s
-    # All of that time was charged, so the limit also holds when the savings are spent.
-    assert site.read_checks()["budget_s"] <= saved_s + income_s - spent_s + 1
+    assert spent_s <= saved_s + income_s + prefetch_s
+    # All checks were charged, so the limit also holds when the savings are spent.
+    checked_s = sum(each.ended_s - each.started_s for each in page_checks)
+    assert site.read_checks()["budget_s"] <= saved_s + income_s - checked_s + 1
 
 
 @contextlib.contextmanager

@@ -23,6 +23,8 @@ const cache_entry = @import("storing/cache_entry.zig");
 const client_response = @import("client_response.zig");
 const expiry = @import("learning/expiry.zig");
 const revalidations = @import("learning/revalidations.zig");
+const message_budgets = @import("messages/message_budgets.zig");
+const python = @import("messages/python.zig");
 const failure = @import("failure.zig");
 const collapsing = @import("collapsing.zig");
 const slices = @import("slices/slices.zig");
@@ -42,6 +44,7 @@ const Object = object_layout.Object;
 const Reason = @import("../http/caching/types.zig").Reason;
 const Request = @import("../http/caching/types.zig").Request;
 const Scratch = @import("../http/scratch.zig").Scratch;
+const SiteFlag = @import("../rules/site_table.zig").Flag;
 
 const attempts_max = 3;
 /// The most cached variants of a URL that a request examines to find one in its preferred language.
@@ -329,7 +332,10 @@ fn fetchForClick(miss: *Miss, scratch: *Scratch) Error!void {
         if (!input.snapshot.settings.has_staleness_budget) return;
         if (!loop.shared.leases.tryTake(object.hash, loop.now_ms)) return;
         background.revalidate(miss, object);
-    } else if (decision.may_collapse and publishing.isListed(input)) {
+    } else {
+        if (input.snapshot.site.flags & SiteFlag.speculation_rules == 0) return;
+        if (!decision.may_collapse or !publishing.isListed(input)) return;
+        if (!python.admit(input, &message_budgets.hover_fetches)) return;
         const key = std.mem.trimEnd(u8, input.primaryKey(), implicit_vary.key_suffix);
         background.startForKey(miss, key, .fill);
     }

@@ -11,8 +11,8 @@ their `request_history`, and `expiring_objects` connects it to the cache. Prefet
 both wait in their site's queue in `neuro.features.freshness`, which limits the origin time that
 they may use.
 
-`speculation_rules` computes the list of pages that a browser should prefetch. It names only public,
-cached pages, which `cached_pages` finds. The engine caches that list as a `rule_file`, and
+`speculation_rules` computes the list of pages that a browser should prefetch. It names only public
+pages, which `cached_pages` finds. The engine caches that list as a `rule_file`, and
 `visitors` learns which of the prefetched pages were opened. `main_images` makes browsers load the
 main images of the likeliest pages too. `page_rules` keeps both from revealing a page that a site
 rule denies to some clients.

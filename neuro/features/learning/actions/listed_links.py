@@ -19,7 +19,6 @@ from neuro.engine.access_log_feed import RECORD, RECORD_BYTES, RECORD_FLAGS_OFFS
 from neuro.engine.cache.key import primary_of
 from neuro.features.learning.actions.owner_relay import Offer
 from neuro.features.learning.candidates.page_reader import COUNTED_LINKS_MAX
-from neuro.util.bounded_table import BoundedTable
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -33,7 +32,6 @@ VIEWS_MAX: Final = 32
 """The number of page views whose links are ranked for prefetching in one round of the prediction
 loop. If there are more views, the oldest are dropped.
 """
-COVERED_MAX: Final = 4_096
 _VIEW_FLAGS: Final = AccessFlag.PAGE_VIEW | AccessFlag.OPEN
 
 
@@ -55,8 +53,6 @@ class ListedLinks:
         self._freshness = freshness
         self._views: deque[_View] = deque(maxlen=VIEWS_MAX)
         """The page views whose links have yet to be ranked."""
-        self._covered_s: BoundedTable[int, float] = BoundedTable(COVERED_MAX)
-        """The Unix time until which a page need not be proposed again, by the hash of its key."""
 
     def record_accesses(self, block: bytes) -> None:
         """Queue the page views in a block of access log records, so that the links of those pages
@@ -107,10 +103,12 @@ class ListedLinks:
         for page, client, listed, pages in found:
             headers = predictor.objects.variants.get_headers(page.variant)
             now_s = self._scheduler.get_now_s()
-            for url, p in pages.rank(self._scheduler.compute_listed_p_min(page.key)):
-                if url.key in listed and self._covered_s.get(url.key_hash, 0) <= now_s:
+            p_min = self._scheduler.compute_listed_p_min(page.key)
+            for url, p in predictor.navigation.estimate_links(client, page, pages):
+                if p >= p_min and url.key in listed:
                     offer = Offer(url.key, p, url.size_bytes, client, "links", headers)
-                    self._covered_s[url.key_hash] = self._scheduler.consider(offer)
+                    if until_s := self._scheduler.consider(offer):
+                        predictor.navigation.postpone(url, page.variant, now_s, until_s)
             yield
 
     def _find_page(self, handle: int) -> Url | None:

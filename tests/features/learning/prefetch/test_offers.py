@@ -8,10 +8,13 @@ from itertools import count
 import pytest
 
 from neuro.engine.cache.purge_rule import INVALIDATION_ACTOR, Purge, Selector, SelectorKind
+from neuro.engine.cpu_budget import Level, Load
+from neuro.engine.settings import PredictionSettings, PrefetchParameters
 from neuro.features.freshness.feature import FreshnessFeature
 from neuro.features.learning.actions.purge_matching import CLIENTS_MIN
+from tests.support.checked_lists import publish_list
 from tests.support.edge import StartEdge
-from tests.support.prefetch import AGENT, GENEROUS, request_many
+from tests.support.prefetch import AGENT, GENEROUS, expire, request_many, set_load
 from tests.support.scripted_origin import ScriptedOrigin
 from tests.support.waiting import DEADLINE_S, wait_for
 
@@ -21,22 +24,31 @@ LISTED = b"/d41d8cd98f00b204e9800998ecf8427e/"
 """It looks like a secret, but the sitemap has published it."""
 
 
+@pytest.fixture
+def _large_site(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(FreshnessFeature, "may_lack_listed_pages", lambda *_: True)
+
+
 @pytest.mark.slow
-async def test_only_a_listed_link_of_a_viewed_page_is_prefetched(
-    origin: ScriptedOrigin, start_edge: StartEdge, monkeypatch: pytest.MonkeyPatch
+@pytest.mark.usefixtures("_large_site")
+@pytest.mark.parametrize("level", Level)
+async def test_only_a_listed_link_is_prefetched_at_the_first_view_of_a_page(
+    origin: ScriptedOrigin, start_edge: StartEdge, monkeypatch: pytest.MonkeyPatch, level: Level
 ) -> None:
-    monkeypatch.setattr(FreshnessFeature, "find_partial_listing", lambda *_: {BASE + LISTED})
     origin.gives(b"/start", b'<a href="%b">a</a> <a href="/logout">b</a>' % LISTED, *PAGE)
     origin.gives(LISTED, b"listed", *PAGE)
     async with start_edge(origin.url, prediction=GENEROUS) as edge:
+        publish_list(edge, LISTED)
+        set_load(edge, monkeypatch, Load(level))
         await edge.get(b"/start", AGENT)
         await wait_for(lambda: edge.prediction.scheduler.outcomes["links"].fetched)
     assert [request.target for request in origin.requests] == [b"/start", LISTED]
 
 
 @pytest.mark.slow
+@pytest.mark.usefixtures("_large_site")
 async def test_links_are_offered_at_a_later_view_once_the_sitemap_is_known(
-    origin: ScriptedOrigin, start_edge: StartEdge, monkeypatch: pytest.MonkeyPatch
+    origin: ScriptedOrigin, start_edge: StartEdge
 ) -> None:
     origin.gives(b"/start", b'<a href="%b">a</a>' % LISTED, *PAGE)
     origin.gives(LISTED, b"listed", *PAGE)
@@ -44,9 +56,28 @@ async def test_links_are_offered_at_a_later_view_once_the_sitemap_is_known(
         pipeline = edge.prediction
         await edge.get(b"/start", AGENT)
         await wait_for(lambda: pipeline.predictor.documents._links)
-        monkeypatch.setattr(pipeline._links, "_find_listing", lambda _: {BASE + LISTED})
+        publish_list(edge, LISTED)
         await edge.get(b"/start", AGENT)
         await wait_for(lambda: pipeline.scheduler.outcomes["links"].fetched)
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("_large_site")
+async def test_expired_link_is_refreshed_before_the_click(
+    origin: ScriptedOrigin, start_edge: StartEdge
+) -> None:
+    origin.gives(b"/start", b'<a href="/next">a</a>', *PAGE)
+    origin.gives(b"/next", b"old", *PAGE)
+    settings = PredictionSettings(parameters=PrefetchParameters(origin_cost=0.01))
+    async with start_edge(origin.url, prediction=settings) as edge:
+        publish_list(edge, b"/next")
+        await edge.get(b"/next")
+        expire(edge, b"/next")
+        origin.gives(b"/next", b"new", *PAGE)
+        await edge.get(b"/start", AGENT)
+        await wait_for(lambda: edge.prediction.scheduler.outcomes["links"].fetched)
+        assert (await edge.get(b"/next", AGENT)).body == b"new"
+    assert origin.counts[b"/next"] == 2
 
 
 @pytest.mark.slow
