@@ -315,7 +315,7 @@ class Navigation:
         """Return the next pages that `page` links to and that may be uncached, likeliest first.
 
         Each has the probability that any client requests it soon, which the outcomes of earlier
-        calls correct.
+        calls correct. The list is empty if the client has already left the page.
         """
     def pop_page_views(self) -> list[NextPages]:
         """Return a prediction for each page view since the last call."""

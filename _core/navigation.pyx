@@ -211,9 +211,10 @@ cdef class Navigation:
         return self.page_candidates.predict(known, with_inputs)
 
     def estimate_links(self, uint64_t client, Url page not None, NextPages pages not None):
-        pages.session = self.sessions.get(client)
-        if pages.session is None or pages.session.is_bot:
+        cdef Session session = self.sessions.get(client)
+        if session is None or session.is_bot or session.page_step.id != page.id:
             return []
+        pages.session = session
         return self.prefetch.estimate_links(page, pages)
 
     def pop_page_views(self):

@@ -345,7 +345,8 @@ cdef class PrefetchCandidates:
 
     cdef void describe_session(self, Session session, float *out) noexcept:
         out[0] = 1
-        out[1] = logf(min(session.position, <uint32_t>POSITION_MAX)) / 3
+        # In overload, a session can have views, but no counted request.
+        out[1] = logf(min(max(1, session.position), <uint32_t>POSITION_MAX)) / 3
         out[2] = 2 * session.document_score
         out[3] = session.known_score
         out[4] = session.path_score

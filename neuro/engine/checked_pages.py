@@ -130,7 +130,7 @@ class CheckedPages:
         calls.set_publication(self._engine, site_id, publication)
 
     def find_listed(self, site_id: int, targets: list[bytes]) -> list[bool]:
-        """Return whether a site's sitemap lists each of these request targets."""
+        """Return for each request target whether it is a page in a site's sitemap."""
         return calls.find_listed(self._engine, site_id, targets) or [False] * len(targets)
 
     def is_outdated(self, key: bytes) -> bool:

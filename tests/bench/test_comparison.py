@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import json
+import lzma
 import math
+import re
 import os
 import struct
 import subprocess
@@ -160,6 +162,23 @@ def test_origin_states_a_ttl_for_pages_only_if_it_has_one(tmp_path: Path, ttl_s:
     image, _ = server._make_response("", next(iter(site.list_images(1))), 0)
     assert (b"max-age=20\r" in page, b"ETag" in page) == (bool(ttl_s), bool(ttl_s))
     assert b"max-age=86400\r" in image
+
+
+def test_two_thirds_of_the_short_visits_have_one_page() -> None:
+    site = run._make_site(run.parse(["--short-visits"]))
+    visits = "".join(site.plan_visits(3_000)).split("V ")[1:]
+    share = sum(visit.count("\nP ") == 1 for visit in visits) / len(visits)
+    assert share == pytest.approx(2 / 3, abs=0.03)
+
+
+def test_wikispeedia_replays_its_games_over_links_in_their_order(tmp_path: Path) -> None:
+    data = {"links": [[[1, 900, 2], [2, 5, 2]], [[0, 1, 2]], []], "paths": [[0, 1, 0, 2], [1]]}
+    (file := tmp_path / "games.json.xz").write_bytes(lzma.compress(json.dumps(data).encode()))
+    site = run._make_site(run.parse(["--wikispeedia", str(file)]))
+    pages = [int(line.split()[1]) for line in site.plan_visits(2) if line.startswith("P ")]
+    assert pages == [0, 1, 0, 2, 1]
+    body = site.make_body(f"/{site.slugs[0]}/").decode()
+    assert re.findall(r'<a href="/(.*?)/"', body) == [site.slugs[2], site.slugs[1]]
 
 
 def test_log_normal_change_rates_have_the_stated_median_and_spread() -> None:

@@ -192,7 +192,7 @@ class FreshnessFeature(Feature):
         return bool(self._edge.store.slab.eviction()["has_been_full"])
 
     def select_listed(self, keys: Sequence[bytes]) -> list[bytes]:
-        """Return those cache keys of one site that its sitemap lists."""
+        """Return those cache keys of one site that are pages in its sitemap."""
         if not keys:
             return []
         sites = self._edge.sites

@@ -10,6 +10,7 @@ const certificate_table = @import("../tls/certificate_table.zig");
 const checked_pages = @import("../shared/checked_pages.zig");
 const cluster = @import("../shared/cluster.zig");
 const config_publish = @import("../engine/config_publish.zig");
+const content_type = @import("../http/caching/content_type.zig");
 const engine_dry_run = @import("../engine/dry_run.zig");
 const expiry = @import("../fetch/learning/expiry.zig");
 const fetch_background = @import("../fetch/background.zig");
@@ -381,7 +382,8 @@ pub fn set_publication(
     urls.set(site_id, encoded.bytes) catch urls.remove(site_id);
 }
 
-/// Return whether a site's sitemap lists each of these request targets.
+/// Return for each request target whether a site's sitemap lists it. A file, such as a video or a
+/// PDF, does not count.
 pub fn find_listed(
     engine: *Engine,
     scratch: *Scratch,
@@ -390,7 +392,8 @@ pub fn find_listed(
 ) ![]const bool {
     const results = try scratch.alloc(bool, targets.len);
     for (targets, results) |target, *is_listed| {
-        const hash = published_urls.hashTarget(target);
+        const is_page = !content_type.hasFileName(target);
+        const hash = if (is_page) published_urls.hashTarget(target) else null;
         is_listed.* = hash != null and engine.shared.published_urls.isListed(site_id, hash.?);
     }
     return results;

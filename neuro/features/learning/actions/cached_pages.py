@@ -21,7 +21,7 @@ from neuro.abi.records import Reference
 from neuro.engine.cache.http_messages import NO_DIRECT_HIT, SOFT_PURGED
 from neuro.engine.cache.key import primary_of, to_reference
 from neuro.features.learning.actions.page_rules import may_add_header
-from neuro.features.learning.sessions.object_reader import is_html, is_image, is_page
+from neuro.features.learning.sessions.object_reader import is_html, is_image
 from neuro.util.bounded_table import BoundedTable
 
 if TYPE_CHECKING:
@@ -148,9 +148,11 @@ class CachedPages:
             stored.release()
 
     def may_become_page(self, key: bytes) -> bool:
-        """Whether an uncached URL of the sitemap is expected to be a public HTML page."""
+        """Whether an uncached page of the sitemap is expected to be public, and to work the same if
+        the browser has prefetched it.
+        """
         site = self._fetcher.find_public_site(key)
-        if site is None or not is_page(key) or not site.decisions.may_be_shared(key):
+        if site is None or not site.decisions.may_be_shared(key):
             return False
         return not may_add_header(site.rules.config, key, "clear-site-data")
 
@@ -217,14 +219,14 @@ class CachedPages:
     def _record(
         self, key: bytes, stored: Object, primary_handle: int, *, serves: bool
     ) -> CachedPage:
-        is_document = stored.status == HTTPStatus.OK and is_html(stored.headers)
+        is_page = stored.status == HTTPStatus.OK and is_html(stored.headers)
         page = self._results[key, self._variant] = CachedPage(
             primary_handle=primary_handle,
             stored_key=stored.key,
             handle=stored.handle,
             entry=self._make_reference(key, primary_handle, stored, quote_reference(key)),
             digest=(stored.body_length or 0) << 32 | stored.body_crc32c,
-            is_page=is_document and not self._clears_site_data(key, stored),
+            is_page=is_page and not self._clears_site_data(key, stored),
             is_cached_by_browsers=bool(_BROWSER_TTL.search(b"\n" + stored.headers.lower())),
             is_confirmed=serves,
             is_hit=serves,

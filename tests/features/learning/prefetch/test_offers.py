@@ -8,7 +8,7 @@ from itertools import count
 import pytest
 
 from neuro.engine.cache.purge_rule import INVALIDATION_ACTOR, Purge, Selector, SelectorKind
-from neuro.engine.cpu_budget import Level, Load
+from neuro.engine.cpu_budget import VIEWS_SAMPLED_BELOW, Level, Load
 from neuro.engine.settings import PredictionSettings, PrefetchParameters
 from neuro.features.freshness.feature import FreshnessFeature
 from neuro.features.learning.actions.purge_matching import CLIENTS_MIN
@@ -31,15 +31,15 @@ def _large_site(monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.mark.slow
 @pytest.mark.usefixtures("_large_site")
-@pytest.mark.parametrize("level", Level)
+@pytest.mark.parametrize("load", [*map(Load, Level), Load(Level.OVERLOAD, VIEWS_SAMPLED_BELOW)])
 async def test_only_a_listed_link_is_prefetched_at_the_first_view_of_a_page(
-    origin: ScriptedOrigin, start_edge: StartEdge, monkeypatch: pytest.MonkeyPatch, level: Level
+    origin: ScriptedOrigin, start_edge: StartEdge, monkeypatch: pytest.MonkeyPatch, load: Load
 ) -> None:
     origin.gives(b"/start", b'<a href="%b">a</a> <a href="/logout">b</a>' % LISTED, *PAGE)
     origin.gives(LISTED, b"listed", *PAGE)
     async with start_edge(origin.url, prediction=GENEROUS) as edge:
         publish_list(edge, LISTED)
-        set_load(edge, monkeypatch, Load(level))
+        set_load(edge, monkeypatch, load)
         await edge.get(b"/start", AGENT)
         await wait_for(lambda: edge.prediction.scheduler.outcomes["links"].fetched)
     assert [request.target for request in origin.requests] == [b"/start", LISTED]
