@@ -311,8 +311,8 @@ class Navigation:
         Args:
             is_shared: Whether that peer has seen several clients request the URL.
         """
-    def estimate_links(self, client: int, page: Url, pages: NextPages) -> list[tuple[Url, float]]:
-        """Return the next pages that `page` links to and that may be uncached, likeliest first.
+    def estimate_links(self, client: int, page: Url, pages: NextPages) -> list[Candidate]:
+        """Return the next pages that `page` links to and that may be uncached.
 
         Each has the probability that any client requests it soon, which the outcomes of earlier
         calls correct. The list is empty if the client has already left the page.

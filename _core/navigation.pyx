@@ -347,15 +347,25 @@ cdef class Navigation:
         session.site = url.site
         url.site.done_work += REQUEST_WORK
         if position >= self.get_share(url.site, False):
+            self.record_copy(session, url, record)
             self.learn_only_view(session, url)
             return LEARNED
         if url.needs_parsing and (self.get_level(url.site) == LOW or not url.is_document
                                   or url.visits >= PARSED_VISITS_MIN):
             self.charge(session, url.site, PARSE_WORK)
             parse_object(url, record.object, session.client)
+        if not self.record_copy(session, url, record):
+            return PRIVATE_URL
+        self.learn(session, url, False)
+        if self.keeps_requests and not session.is_bot:
+            self.requests.append((url, session.client))
+        return LEARNED
+
+    cdef bint record_copy(self, Session session, Url url, const nc_access *record) noexcept:
+        """Note the variant that a client has got, and its expiry. Returns False if it is gone."""
         cdef int at = url.find_object(record.object)
         if at < 0 or self.urls.get(url.id) is not url:
-            return PRIVATE_URL
+            return False
         if not session.is_bot:
             url.variant = url.handle_variants[at]
         if url.is_document and url.handle_variants[at]:
@@ -364,10 +374,7 @@ cdef class Navigation:
         if until_s > record.time_us / 1e6:  # Otherwise a 304 may have extended the object.
             self.prefetch.postpone(url, self.prefetch.choose_variant(session, url),
                                    self.time_scale * until_s)
-        self.learn(session, url, False)
-        if self.keeps_requests and not session.is_bot:
-            self.requests.append((url, session.client))
-        return LEARNED
+        return True
 
     cdef inline void charge(self, Session session, Site site, int work) noexcept:
         session.minute_work += work

@@ -63,8 +63,10 @@ cdef class Calibration:
     cdef Sample *replay
     cdef int replay_count
     cdef uint64_t random
+    cdef float sampled_min  # the least share of the estimates that are learned from
 
-    def __cinit__(self):
+    def __cinit__(self, float sampled_min=0):
+        self.sampled_min = sampled_min
         self.latest = {}
         self.awaited = <Awaited *>PyMem_Malloc(SAMPLES_MAX * sizeof(Awaited))
         self.replay = <Sample *>PyMem_Malloc(REPLAY_MAX * sizeof(Sample))
@@ -91,7 +93,8 @@ cdef class Calibration:
         """Offer an estimate for learning. High ones are preferred, since they cause fetches."""
         cdef double room = 1 - session.sample_count / (
             SESSION_SAMPLES_MIN + self.replay_count / <double>SESSION_SHARE)
-        if self.end - self.first == SAMPLES_MAX or self.draw() >= p * room:
+        cdef double share = max(p, self.sampled_min) * room
+        if self.end - self.first == SAMPLES_MAX or self.draw() >= share:
             return 0
         cdef uint64_t key = mix(session.client) + url.id
         cdef Awaited *entry = &self.awaited[self.end % SAMPLES_MAX]
@@ -176,7 +179,9 @@ cdef class PrefetchCandidates:
     def __cinit__(self, UrlTable urls not None):
         self.urls, self.found, self.probability_min = urls, {}, 0.05
         self.for_subresources, self.for_documents = Calibration(), Calibration()
-        self.for_next_pages, self.for_links = Calibration(), Calibration()
+        self.for_next_pages = Calibration()
+        # The first estimates for the links of new pages are often far too low.
+        self.for_links = Calibration(sampled_min=1)
         self.calibrations = (self.for_subresources, self.for_documents, self.for_next_pages,
                              self.for_links)
 
@@ -222,19 +227,23 @@ cdef class PrefetchCandidates:
         return 0
 
     cdef list estimate_links(self, Url page, NextPages pages):
-        """Return the viewed page's links that may be uncached, with their probabilities of use."""
+        """Return a candidate for each link of the viewed page that may be uncached."""
+        cdef Session session = pages.session
         cdef list found = []
+        cdef Candidate candidate
         cdef Sample sample
-        cdef Url url
         cdef int i, link
         for i in range(len(pages.urls)):
-            url = pages.urls[i]
-            link = page.find_link(url.key_hash)
-            if link >= 0 and self.describe_next_page(pages, i, &sample):
-                # Most of these pages have no clicks yet, so their links' positions matter more.
-                sample.features[9] = 2 * logf(weigh_position(page, link))
-                found.append((url, self.estimate_use(self.for_links, pages.session, url, &sample)))
-        found.sort(key=get_second, reverse=True)
+            link = page.find_link((<Url>pages.urls[i]).key_hash)
+            if link < 0 or not self.describe_next_page(pages, i, &sample):
+                continue
+            # Most of these pages have no clicks yet, so their links' positions matter more.
+            sample.features[9] = 2 * logf(weigh_position(page, link))
+            candidate = Candidate.__new__(Candidate)
+            candidate.url, candidate.client = pages.urls[i], session.client
+            candidate.variant = self.choose_variant(session, candidate.url)
+            candidate.p = self.estimate_use(self.for_links, session, candidate.url, &sample)
+            found.append(candidate)
         return found
 
     cdef bint describe_next_page(self, NextPages pages, int index, Sample *sample) noexcept:
@@ -382,7 +391,7 @@ cdef class PrefetchCandidates:
         """Return the probability that any client requests a URL soon, and await the outcome."""
         cdef double now_s = self.urls.now_s, own = calibration.estimate(sample)
         # URLs in constant demand are cached anyway, and would dominate the calibration.
-        if now_s - url.requested_s > self.horizon_s / 2:
+        if not url.visits or now_s - url.requested_s > self.horizon_s / 2:
             calibration.expect(session, url, sample, own, now_s)
         cdef double others = min(1, url.count_recent(now_s) / RATE_WINDOW_S * self.horizon_s)
         return 1 - pow(1 - min(0.995, own), OWN_WEIGHT) * exp(-OTHERS_WEIGHT * others)

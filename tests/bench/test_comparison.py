@@ -6,8 +6,8 @@ import asyncio
 import json
 import lzma
 import math
-import re
 import os
+import re
 import struct
 import subprocess
 import sys

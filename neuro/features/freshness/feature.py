@@ -147,8 +147,7 @@ class FreshnessFeature(Feature):
             self.rates.record(previous, now_s, is_changed=is_changed, omitted_count=omitted_count)
 
     def _record_client_time(self, fetched: FetchedObject) -> None:
-        """Credit a site's prefetch budget with a share of the origin time that its
-        clients have caused.
+        """Credit a site's prefetch budget with a share of its clients' origin time.
 
         The engine's report of a background fetch does not show whether that was a prefetch, which
         gives no credit, or a revalidation for a client. The credit is therefore capped by the

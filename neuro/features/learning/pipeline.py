@@ -55,7 +55,7 @@ if TYPE_CHECKING:
         Successor,
         Successors,
     )
-    from neuro.native import Url
+    from neuro.native import Candidate, Url
 
 TICK_S: Final = 0.25
 TICK_S_MIN: Final = 0.02
@@ -157,7 +157,7 @@ class Pipeline(Service):
             self._catch_up,
             partial(is_served_stale, edge.engine),
         )
-        self._links = ListedLinks(self.predictor, self.scheduler, store.slab, freshness)
+        self._links = ListedLinks(self.predictor, store.slab, freshness)
         self._freshness = freshness
         self._purged: list[Selector] = []
         self._navigation = self.predictor.navigation
@@ -402,7 +402,7 @@ class Pipeline(Service):
             yield from self._offer_candidates()  # Those from the links that were just parsed.
         yield from self._offer_successors(self._now_s())
         yield from self._offer_subresources()
-        yield from self._links.offer_links()
+        yield from self._offer_links()
         if self.predictor.is_enabled and not self._cpu.is_saturated:
             yield from self._images.publish(self._now_s())
         yield from self._offer_purged()
@@ -429,18 +429,22 @@ class Pipeline(Service):
 
     def _offer_candidates(self) -> Iterator[None]:
         yield from self.predictor.predict_page_views()
-        variants = self.predictor.objects.variants
-        now_s = self._now_s()
-        candidates = self.predictor.pop_candidates()
-        for each in sorted(candidates, key=lambda each: -each.p):
-            url = each.url
-            source = "model" if each.is_from_model else "next"
-            headers = variants.get_headers(each.variant)
-            offer = Offer(url.key, each.p, url.size_bytes, each.client, source, headers)
-            until_s = self.scheduler.consider(offer)
-            if until_s:
-                self._navigation.postpone(url, each.variant, now_s, until_s)
+        for each in sorted(self.predictor.pop_candidates(), key=lambda each: -each.p):
+            self._offer(each, "model" if each.is_from_model else "next")
             yield
+
+    def _offer_links(self) -> Iterator[None]:
+        candidates = yield from self._links.find_candidates()
+        for each in sorted(candidates, key=lambda each: -each.p):
+            self._offer(each, "links")
+            yield
+
+    def _offer(self, candidate: Candidate, source: str) -> None:
+        url = candidate.url
+        headers = self.predictor.objects.variants.get_headers(candidate.variant)
+        offer = Offer(url.key, candidate.p, url.size_bytes, candidate.client, source, headers)
+        if until_s := self.scheduler.consider(offer):
+            self._navigation.postpone(url, candidate.variant, self._now_s(), until_s)
 
     def _offer_successors(self, now_s: float) -> Iterator[None]:
         """Propose prefetches of the URLs that continue a sequence which a client is requesting,

@@ -32,7 +32,7 @@ class PrefetchBudget:
 
     def __init__(self, now_s: float) -> None:
         self._recent_income_s = 0.0
-        self._debt_s = 0.0
+        self._level_s = CAPACITY_S_MIN
         self._mean_s = 0.0
         self._advanced_s = now_s
 
@@ -44,18 +44,19 @@ class PrefetchBudget:
     @property
     def fill(self) -> float:
         """The unspent fraction, up to 1. It is negative if prefetches cost more than was left."""
-        return 1 - self._debt_s / self.capacity_s
+        return self._level_s / self.capacity_s
 
     @property
     def is_overdrawn(self) -> bool:
         """Whether more than one mean prefetch is overspent. Queued prefetches are then dropped."""
-        return self._debt_s > self.capacity_s + self._mean_s
+        return self._level_s < -self._mean_s
 
     def advance(self, now_s: float) -> None:
         """Let the capacity forget older income."""
         passed_s = max(0.0, now_s - self._advanced_s)
         self._advanced_s = now_s
         self._recent_income_s *= exp(-passed_s / RECENT_S)
+        self._level_s = min(self._level_s, self.capacity_s)
 
     def record_client_time(self, duration_s: float, count: int = 1) -> None:
         """Add the income from `count` origin requests of clients, each of this duration."""
@@ -73,7 +74,7 @@ class PrefetchBudget:
 
     def pay(self, cost_s: float) -> None:
         """Deduct origin time. A negative cost is a refund or a credit."""
-        self._debt_s = max(0.0, self._debt_s + cost_s)
+        self._level_s = min(self._level_s - cost_s, self.capacity_s)
 
     def record_cost(self, cost_s: float) -> None:
         """Add a finished prefetch to the estimate."""

@@ -17,16 +17,14 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from neuro.abi.constants import AccessFlag
 from neuro.engine.access_log_feed import RECORD, RECORD_BYTES, RECORD_FLAGS_OFFSET
 from neuro.engine.cache.key import primary_of
-from neuro.features.learning.actions.owner_relay import Offer
 from neuro.features.learning.candidates.page_reader import COUNTED_LINKS_MAX
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Generator
 
-    from neuro.features.learning.actions.scheduler import PrefetchScheduler
     from neuro.features.learning.freshness_interface import Freshness
     from neuro.features.learning.predictor import Predictor
-    from neuro.native import Slab, Url
+    from neuro.native import Candidate, Slab, Url
 
 VIEWS_MAX: Final = 32
 """The number of page views whose links are ranked for prefetching in one round of the prediction
@@ -42,13 +40,10 @@ class _View(NamedTuple):
 
 
 class ListedLinks:
-    """Collects page views, and proposes to prefetch the sitemap pages that they link to."""
+    """Collects page views, and ranks the sitemap pages that they link to."""
 
-    def __init__(
-        self, predictor: Predictor, scheduler: PrefetchScheduler, slab: Slab, freshness: Freshness
-    ) -> None:
+    def __init__(self, predictor: Predictor, slab: Slab, freshness: Freshness) -> None:
         self._predictor = predictor
-        self._scheduler = scheduler
         self._slab = slab
         self._freshness = freshness
         self._views: deque[_View] = deque(maxlen=VIEWS_MAX)
@@ -80,11 +75,11 @@ class ListedLinks:
                 return
         queue()
 
-    def offer_links(self) -> Iterator[None]:
-        """Propose prefetches of the sitemap pages that the recently viewed pages link to.
+    def find_candidates(self) -> Generator[None, None, list[Candidate]]:
+        """Return the sitemap pages that the recently viewed pages link to.
 
-        GPT-2 gives each link its probability of a click, and the scheduler weighs that with the
-        state of the cache. Yields after each step, so that other work can run.
+        GPT-2 gives each link its probability of a click, which the outcomes of earlier links
+        correct. Yields after each step, so that other work can run.
         """
         predictor = self._predictor
         views = {view.handle: view for view in self._views}
@@ -100,16 +95,12 @@ class ListedLinks:
             if listed and (pages := predictor.navigation.predict_pages([page.key_hash], True)):
                 found.append((page, client, listed, pages))
         yield from predictor.model.predict_in_steps([pages for *_, pages in found])
+        candidates = []
         for page, client, listed, pages in found:
-            headers = predictor.objects.variants.get_headers(page.variant)
-            now_s = self._scheduler.get_now_s()
-            p_min = self._scheduler.compute_listed_p_min(page.key)
-            for url, p in predictor.navigation.estimate_links(client, page, pages):
-                if p >= p_min and url.key in listed:
-                    offer = Offer(url.key, p, url.size_bytes, client, "links", headers)
-                    if until_s := self._scheduler.consider(offer):
-                        predictor.navigation.postpone(url, page.variant, now_s, until_s)
+            estimated = predictor.navigation.estimate_links(client, page, pages)
+            candidates += [each for each in estimated if each.url.key in listed]
             yield
+        return candidates
 
     def _find_page(self, handle: int) -> Url | None:
         pinned = self._slab.pin(handle) if handle else None

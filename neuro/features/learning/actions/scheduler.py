@@ -224,7 +224,11 @@ class PrefetchScheduler(Service):
         """
         if self._cpu.is_saturated:
             return 0
-        if not (offer.is_listed or self.admission.meets_lowest_price(offer.p, offer.size_bytes)):
+        if offer.is_listed:
+            is_likely = not self._has_been_full or offer.p >= self.admission.probability_min
+        else:
+            is_likely = self.admission.meets_lowest_price(offer.p, offer.size_bytes)
+        if not is_likely:
             return 0
         if (owner := self.relay.find_owner(offer.key)) is None:
             return self._consider_own(offer)
@@ -275,15 +279,12 @@ class PrefetchScheduler(Service):
         self.sender.prefetch(offer.key, job, offer.p, WAIT_S)
         return 0
 
-    def compute_listed_p_min(self, key: bytes, *, is_cached: bool = False) -> float:
-        """Return the probability of use from which a page of this key's sitemap is prefetched."""
-        return self.admission.compute_listed_p_min(
-            key, fills_unused_space=not (is_cached or self._has_been_full)
-        )
-
     def _meets_price(self, offer: Offer, *, is_cached: bool = False) -> bool:
         if offer.is_listed:
-            return offer.p >= self.compute_listed_p_min(offer.key, is_cached=is_cached)
+            fills_unused_space = not (is_cached or self._has_been_full)
+            return offer.p >= self.admission.compute_listed_p_min(
+                offer.key, fills_unused_space=fills_unused_space
+            )
         return self.admission.meets_price(offer.key, offer.p, offer.size_bytes)
 
     def _assess(self, offer: Offer) -> PrefetchValue:
