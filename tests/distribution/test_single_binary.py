@@ -7,6 +7,7 @@ import re
 import shutil
 import signal
 import subprocess
+import tarfile
 import tempfile
 from collections.abc import Iterator
 from pathlib import Path
@@ -90,6 +91,19 @@ def test_binary_unpacks_all_files_and_executes_the_program(
     (build,) = builds(tmp_path / "new" / "cache")
     assert read_tree(build) == read_tree(folder)
     assert (tmp_path / "new" / "cache").stat().st_mode & 0o077 == 0
+
+
+def test_archive_may_end_anywhere_in_the_launchers_buffer(tmp_path: Path) -> None:
+    """An archive consists of records of 10 KiB, so every 32nd size fills a buffer of 64 KiB."""
+    (made := tmp_path / "frozen").mkdir()
+    (made / "neurocache").write_text(SCRIPT)
+    (made / "neurocache").chmod(0o755)
+    launcher = single_binary.build_launcher()
+    for count in range(32):
+        (made / "padding").write_bytes(bytes(count * tarfile.RECORDSIZE))
+        single_binary.pack(made, tmp_path / "neurocache", launcher)
+        status, _, error = run(tmp_path / "neurocache", tmp_path / "cache")
+        assert (status, error) == (7, ""), count
 
 
 @pytest.mark.parametrize("command", ["serve", "ctl"])

@@ -65,7 +65,8 @@ fn read(part: Part, reader: *Reader) Error!void {
             hint = c.ZSTD_decompressStream(context, &out, &in);
             if (c.ZSTD_isError(hint) != 0) return Error.Damaged;
             try reader.feed(buffer.plain[0..out.pos]);
-            if (in.pos == in.size and out.pos < out.size) break;
+            // After the end of the frame, a further call would expect another frame.
+            if (in.pos == in.size and (hint == 0 or out.pos < out.size)) break;
         }
     }
     if (hint != 0 or !reader.has_ended) return Error.Damaged;
