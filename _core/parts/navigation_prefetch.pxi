@@ -63,10 +63,11 @@ cdef class Calibration:
     cdef Sample *replay
     cdef int replay_count
     cdef uint64_t random
-    cdef float sampled_min  # the least share of the estimates that are learned from
+    # The first estimates for the links of new pages are often far too low, so all are learned from.
+    cdef bint is_for_links
 
-    def __cinit__(self, float sampled_min=0):
-        self.sampled_min = sampled_min
+    def __cinit__(self, bint is_for_links=False):
+        self.is_for_links = is_for_links
         self.latest = {}
         self.awaited = <Awaited *>PyMem_Malloc(SAMPLES_MAX * sizeof(Awaited))
         self.replay = <Sample *>PyMem_Malloc(REPLAY_MAX * sizeof(Sample))
@@ -91,9 +92,9 @@ cdef class Calibration:
     cdef int expect(self, Session session, Url url, const Sample *sample, float p,
                     double now_s) except -1:
         """Offer an estimate for learning. High ones are preferred, since they cause fetches."""
-        cdef double room = 1 - session.sample_count / (
+        cdef double room = 1 - session.sample_counts[self.is_for_links] / (
             SESSION_SAMPLES_MIN + self.replay_count / <double>SESSION_SHARE)
-        cdef double share = max(p, self.sampled_min) * room
+        cdef double share = room if self.is_for_links else p * room
         if self.end - self.first == SAMPLES_MAX or self.draw() >= share:
             return 0
         cdef uint64_t key = mix(session.client) + url.id
@@ -103,7 +104,7 @@ cdef class Calibration:
         entry.earlier = self.latest.get(key, -1)
         self.latest[key] = self.end
         self.end += 1
-        session.sample_count += 1
+        session.sample_counts[self.is_for_links] += 1
         session.awaited_bits |= <uint64_t>1 << url.id % 64
         return 0
 
@@ -179,9 +180,7 @@ cdef class PrefetchCandidates:
     def __cinit__(self, UrlTable urls not None):
         self.urls, self.found, self.probability_min = urls, {}, 0.05
         self.for_subresources, self.for_documents = Calibration(), Calibration()
-        self.for_next_pages = Calibration()
-        # The first estimates for the links of new pages are often far too low.
-        self.for_links = Calibration(sampled_min=1)
+        self.for_next_pages, self.for_links = Calibration(), Calibration(is_for_links=True)
         self.calibrations = (self.for_subresources, self.for_documents, self.for_next_pages,
                              self.for_links)
 

@@ -70,7 +70,7 @@ cdef class Session:
     # Moving averages of how often a request was for a document, was in the previous URL's SOON
     # and PATHS, and continued an alphabetical scan.
     cdef float document_score, known_score, path_score, scan_score
-    cdef uint32_t sample_count  # estimates that it has contributed to the calibration
+    cdef uint32_t sample_counts[2]  # estimates that it has contributed: others, and of links
     cdef uint64_t awaited_bits  # a Bloom filter of their URLs
     cdef uint32_t predicted_view  # the number of the view that `prediction` was made after
     cdef Prediction prediction

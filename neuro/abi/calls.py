@@ -970,7 +970,8 @@ def set_publication(engine: Engine, site_id: int, publication: Encoded[Publicati
 def find_listed(
     engine: Engine, site_id: int, targets: Collection[bytes | str]
 ) -> tuple[bool, ...] | None:
-    """Return whether a site's sitemap lists each of these request targets.
+    """Return for each request target whether a site's sitemap lists it. A file, such as a video or
+    a PDF, does not count.
 
     Calls `find_listed` in zig/src/interface/engine_functions.zig.
     """

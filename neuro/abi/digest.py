@@ -7,4 +7,4 @@ from __future__ import annotations
 
 from typing import Final
 
-INTERFACE_DIGEST: Final = 0xA067CF35E7B3D1D2
+INTERFACE_DIGEST: Final = 0x5741C07F8FB77D2D

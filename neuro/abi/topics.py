@@ -97,6 +97,8 @@ OPENED: Final = Topic[PageView, None]("opened", read_page_view)
 
 FIRST_VIEW: Final = Topic[PageView, None]("first-view", read_page_view)
 
+HOVER: Final = Topic[PageView, None]("hover", read_page_view)
+
 FILE_REMOVED: Final = Topic[None, None]("file-removed", lambda value: value)
 
 SPECULATION_RULES: Final = Topic[RulesRequest, RuleFile]("speculation-rules", read_rules_request)

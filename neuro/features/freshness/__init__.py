@@ -37,8 +37,9 @@ The parts are:
 - `sitemaps` reads the pages that a site lists.
 - `comparison` decides whether a page with different bytes or headers has really been edited.
 - `sending` sends all background requests, including prefetches. They wait in their site's `queue`,
-  are charged to its `budget` of origin time, and `pause` while its origin fails. The sites of one
-  origin share its rate limit (`pace`) and its limit on concurrent prefetches (`origin_load`).
+  are charged to its `budget` or its `prefetch_budget` of origin time, and `pause` while its origin
+  fails. The sites of one origin share its rate limit (`pace`) and its limit on concurrent
+  prefetches (`origin_load`).
 
 `feature` connects all this to a node, and needs no other feature except purging. `page_views`
 measures the effect on visitors, and `routes` serves the admin API with the schemas of `status`.

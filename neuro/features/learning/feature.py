@@ -59,6 +59,7 @@ class PredictionFeature(Feature):
             return
         self.pipeline = Pipeline(edge, settings, freshness, self.agent)
         edge.queries.register(topics.SPECULATION_RULES, self.pipeline.speculation.serve)
+        edge.queries.register(topics.HOVER, self.pipeline.record_hover)
         self.pipeline.visitors.view_listeners += [
             freshness.record_accesses,
             self.stale_budget.record_prefetched_views,

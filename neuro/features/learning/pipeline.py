@@ -41,10 +41,12 @@ from neuro.util.tasks import Watcher, run_in_slices, sleep_until_tick
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Collection, Iterator
 
+    from neuro.abi.records import PageView
     from neuro.edge.service import EdgeService
     from neuro.engine.access_log_feed import AccessSubscription
     from neuro.engine.cache.purge_rule import Purge, Selector
     from neuro.engine.explain_query import ExplainQuery
+    from neuro.engine.queries import Query
     from neuro.engine.settings import PredictionSettings
     from neuro.features.learning.actions.scheduler import PrefetchJob
     from neuro.features.learning.freshness_interface import Freshness
@@ -198,6 +200,12 @@ class Pipeline(Service):
         if purge.actor != INVALIDATION_ACTOR and not self._freshness.watches_all_sites:
             self._purged += purge.selectors[: SELECTORS_MAX - len(self._purged)]
             self._feed.activity.notify()
+
+    def record_hover(self, query: Query[PageView]) -> None:
+        """Propose a prefetch of the sitemap page whose link a visitor is about to click."""
+        with self._cpu:
+            if (offer := self._links.offer_hovered(query)) is not None:
+                self.scheduler.consider(offer)
 
     def describe(self) -> Prediction:
         """Return the statistics of prediction and prefetching, and their use of CPU and origin

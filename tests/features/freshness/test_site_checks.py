@@ -19,6 +19,7 @@ from typing import Any
 import pytest
 
 from neuro.edge.sites.site_table import EAGER_SITES_MAX
+from neuro.features.freshness.rules.pages import LISTED_MAX
 from tests.support.content_codings import DECODERS
 from tests.support.node_process import (
     DEADLINE_S,
@@ -867,3 +868,25 @@ def test_one_view_reveals_a_site_in_a_subdirectory(
         wait_until(lambda: (read_checks(node) or {}).get("skipped"), "the first probe has ended")
         view(node, f"/blog{PATHS[0]}", Referer="http://other.test/")
         wait_until_cached(node, len(PATHS))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("count", [1, 3])
+def test_view_on_any_node_fetches_the_listed_link_of_a_site_that_is_too_large_to_check(
+    tmp_path: Path, blog: Blog, count: int
+) -> None:
+    blog.texts |= {f"/page-{number}/": "old" for number in range(LISTED_MAX)}
+    with run_nodes(tmp_path, blog, count) as nodes:
+        numbers = iter(range(LISTED_MAX))
+
+        def is_link_fetched(node: ServedNode, links: set[str]) -> bool:
+            """View a new page with a new link. The node may not have the sitemap yet."""
+            page, link = f"/page-{next(numbers)}/", f"/page-{next(numbers)}/"
+            blog.texts[page] = f'old <a href="{link}">c</a>'
+            view(node, page)
+            links.add(link)
+            return not links.isdisjoint(blog.checked)
+
+        for node in nodes:
+            wait_until(partial(is_link_fetched, node, set()), "a link is fetched", poll_s=0.5)
+    assert b"/unsubscribe/" not in [each.target for each in blog.requests]

@@ -57,20 +57,17 @@ pub fn start(parent: *const Miss, kind: Kind) ?*Miss {
     return create(parent.misses, parent.input.event.copyWithSnapshot() orelse return null, kind);
 }
 
-/// Start a background revalidation of the stale object that is being served to `parent`.
+/// Start a background revalidation of the stale object that is being served to `parent`. A
+/// browser's prefetch can have a longer cache key than a normal request, and still be served the
+/// object for normal requests. The revalidation then uses the key of that object.
 pub fn revalidate(parent: *const Miss, object: *const Object) void {
-    startForKey(parent, purge.primaryOf(object.key()), .revalidation);
-}
-
-/// Like `start`, for the key of `parent` or its beginning. A browser's prefetch can have a longer
-/// key than a normal request, and still be served the object for normal requests.
-pub fn startForKey(parent: *const Miss, key: []const u8, kind: Kind) void {
     const copy = parent.input.event.copyWithSnapshot() orelse return;
+    const key = purge.primaryOf(object.key());
     if (key.len < copy.event.key_length) {
         const hash = parent.loop().slab.hashKey(key);
         copy.event.key_length, copy.event.hash = .{ @intCast(key.len), .{ hash.lo, hash.hi } };
     }
-    _ = create(parent.misses, copy, kind);
+    _ = create(parent.misses, copy, .revalidation);
 }
 
 fn create(misses: *Misses, event: *Blob, kind: Kind) ?*Miss {

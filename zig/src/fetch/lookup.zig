@@ -22,9 +22,8 @@ const background = @import("background.zig");
 const cache_entry = @import("storing/cache_entry.zig");
 const client_response = @import("client_response.zig");
 const expiry = @import("learning/expiry.zig");
+const hints = @import("learning/hints.zig");
 const revalidations = @import("learning/revalidations.zig");
-const message_budgets = @import("messages/message_budgets.zig");
-const python = @import("messages/python.zig");
 const failure = @import("failure.zig");
 const collapsing = @import("collapsing.zig");
 const slices = @import("slices/slices.zig");
@@ -44,7 +43,6 @@ const Object = object_layout.Object;
 const Reason = @import("../http/caching/types.zig").Reason;
 const Request = @import("../http/caching/types.zig").Request;
 const Scratch = @import("../http/scratch.zig").Scratch;
-const SiteFlag = @import("../rules/site_table.zig").Flag;
 
 const attempts_max = 3;
 /// The most cached variants of a URL that a request examines to find one in its preferred language.
@@ -70,7 +68,7 @@ pub fn plan(miss: *Miss, scratch: *Scratch) Error!Plan {
         miss.loop().shared.purge_history.position();
     if (isSpeculative(&miss.input)) {
         if (!try serveSpeculative(miss, scratch)) {
-            try fetchForClick(miss, scratch);
+            hints.notifyHover(&miss.input);
             try failure.reject(miss, scratch, .prefetch_declined);
         }
         return .handled;
@@ -318,33 +316,15 @@ fn serveSpeculative(miss: *Miss, scratch: *Scratch) Error!bool {
         return true;
     }
     if (decision.action != .revalidate or decision.forward != .stale) return false;
-    return serveExpired(miss, scratch, &found);
-}
-
-/// Start the fetch for which the click after a declined prefetch would wait. The page must have
-/// expired under a staleness budget, or be uncached and in the sitemap.
-fn fetchForClick(miss: *Miss, scratch: *Scratch) Error!void {
-    const input, const loop = .{ &miss.input, miss.loop() };
-    if (findBypassReason(input) != null or !try expiry.isEligible(input, scratch)) return;
-    const found, const decision = try findAsVisit(input, scratch);
-    if (found.object) |object| {
-        if (decision.action != .revalidate or decision.forward != .stale) return;
-        if (!input.snapshot.settings.has_staleness_budget) return;
-        if (!loop.shared.leases.tryTake(object.hash, loop.now_ms)) return;
-        background.revalidate(miss, object);
-    } else {
-        if (input.snapshot.site.flags & SiteFlag.speculation_rules == 0) return;
-        if (!decision.may_collapse or !publishing.isListed(input)) return;
-        if (!python.admit(input, &message_budgets.hover_fetches)) return;
-        const key = std.mem.trimEnd(u8, input.primaryKey(), implicit_vary.key_suffix);
-        background.startForKey(miss, key, .fill);
+    if (try serveExpired(miss, scratch, &found)) return true;
+    // The pointer is on the page's link, so a click would soon wait for this revalidation.
+    if (miss.input.snapshot.settings.has_staleness_budget and
+        try expiry.isEligible(&miss.input, scratch) and
+        miss.loop().shared.leases.tryTake(found.object.?.hash, miss.loop().now_ms))
+    {
+        background.revalidate(miss, found.object.?);
     }
-}
-
-/// Look up a browser's prefetch like the click that may follow it.
-fn findAsVisit(input: *const Input, scratch: *Scratch) Scratch.Error!Decided {
-    return try findForBrowserPrefetch(input, scratch) orelse
-        findAndDecideFor(input, scratch, input.request.message);
+    return false;
 }
 
 /// Return the cached page for a browser prefetch that the node's speculation rules have caused,
@@ -352,7 +332,8 @@ fn findAsVisit(input: *const Input, scratch: *Scratch) Scratch.Error!Decided {
 /// such a prefetch may receive.
 pub fn findSpeculative(input: *const Input, scratch: *Scratch) Scratch.Error!?Decided {
     if (findBypassReason(input) != null) return null;
-    const result = try findAsVisit(input, scratch);
+    const result = try findForBrowserPrefetch(input, scratch) orelse
+        try findAndDecideFor(input, scratch, input.request.message);
     const object = result[0].object orelse return null;
     if (!mayBrowserKeep(input, object)) return null;
     return if (browser_prefetch.mayReceive(&input.snapshot.request, object)) result else null;

@@ -12,6 +12,7 @@ from neuro.engine.cache.change_rates import RECENT
 from neuro.util.scaled_clock import to_traffic_s
 
 PARALLEL_S: Final = to_traffic_s(2.0)
+"""Like the concurrency of the checks, this grows if a benchmark replays traffic faster."""
 PARALLEL_MAX: Final = 48
 """The most prefetches that may be in flight to one origin, however fast it is. A site also has a
 limit on all of its concurrent background requests, and most of that must remain for the

@@ -128,6 +128,7 @@ class Lists:
     def is_complete(self, title: str) -> bool:
         """Whether a site's list is known to have all pages of its sitemap."""
         served = self._served.get(title)
+        # `SitePlan.list_checked` vouches for no age if its table is partial.
         return served is not None and served.checked.age_s_max > 0
 
     def record_revalidations(self, title: str, count: int, age_s: float) -> None:

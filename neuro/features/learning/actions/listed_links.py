@@ -5,7 +5,7 @@ or the cache too small. A link alone never permits a request, because it may be 
 logout.
 
 A page's links are ranked again at later views, because the sitemap, the cache or the prefetch
-budget may have changed since the first one.
+budget may have changed since the first one. A link on which the pointer rests is proposed at once.
 """
 
 from __future__ import annotations
@@ -17,11 +17,14 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from neuro.abi.constants import AccessFlag
 from neuro.engine.access_log_feed import RECORD, RECORD_BYTES, RECORD_FLAGS_OFFSET
 from neuro.engine.cache.key import primary_of
+from neuro.features.learning.actions.owner_relay import Offer
 from neuro.features.learning.candidates.page_reader import COUNTED_LINKS_MAX
 
 if TYPE_CHECKING:
     from collections.abc import Generator
 
+    from neuro.abi.records import PageView
+    from neuro.engine.queries import Query
     from neuro.features.learning.freshness_interface import Freshness
     from neuro.features.learning.predictor import Predictor
     from neuro.native import Candidate, Slab, Url
@@ -30,6 +33,8 @@ VIEWS_MAX: Final = 32
 """The number of page views whose links are ranked for prefetching in one round of the prediction
 loop. If there are more views, the oldest are dropped.
 """
+HOVER_CLICK_SHARE: Final = 0.5
+"""The assumed probability of a click on a link on which the pointer has rested."""
 _VIEW_FLAGS: Final = AccessFlag.PAGE_VIEW | AccessFlag.OPEN
 
 
@@ -101,6 +106,18 @@ class ListedLinks:
             candidates += [each for each in estimated if each.url.key in listed]
             yield
         return candidates
+
+    def offer_hovered(self, query: Query[PageView]) -> Offer | None:
+        """Return the proposal for a declined browser prefetch, if it is of a sitemap page."""
+        key, objects = query.request.key, self._predictor.objects
+        if not self._freshness.select_listed([key]):
+            return None
+        headers = objects.variants.predict_navigation(
+            objects.name_site(key), 0, query.request.headers
+        )
+        if headers is None:
+            return None
+        return Offer(key, HOVER_CLICK_SHARE, 0, query.payload.client_hash, "links", headers)
 
     def _find_page(self, handle: int) -> Url | None:
         pinned = self._slab.pin(handle) if handle else None

@@ -384,24 +384,25 @@ class SpeculationRules(Service):
         """Return the links for the browser to prefetch on hover: cached pages, and the quoted URLs
         of the sitemap's other pages.
 
-        They are in document order, and end once their URLs exceed `LINK_BYTES_MAX` in total.
+        The cached ones go first, because a hover gets their content. Both are in document order,
+        and end once all URLs exceed `LINK_BYTES_MAX`.
         """
-        keys = links.list_first(COUNTED_LINKS_MAX)
-        listed = set(self._freshness.select_listed(keys))
-        pages, uncached = [], []
+        pages, others = [], []
         left_bytes = LINK_BYTES_MAX
-        for key in keys:
-            page = self._find_page(key, view)
-            if page is None and not (key in listed and self._cached.may_become_page(key)):
-                continue
-            url = page.entry.url if page else quote_reference(key)
-            left_bytes -= len(url) - len('""')
-            if left_bytes < 0:
-                break
-            if page:
+        for key in links.list_first(COUNTED_LINKS_MAX):
+            if (page := self._find_page(key, view)) is None:
+                others.append(key)
+            elif (left_bytes := left_bytes - len(page.entry.url)) >= 0:
                 pages.append(page)
             else:
-                uncached.append(url)
+                return pages, []
+        uncached = []
+        for key in filter(self._cached.may_become_page, self._freshness.select_listed(others)):
+            url = quote_reference(key)
+            left_bytes -= len(url)
+            if left_bytes < 0:
+                break
+            uncached.append(url)
         return pages, uncached
 
     def _select_predicted(self, view: _View, sources: list[_Source]) -> list[CachedPage]:

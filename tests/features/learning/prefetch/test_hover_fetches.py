@@ -2,6 +2,7 @@
 
 import json
 import time
+from unittest import mock
 
 import pytest
 
@@ -65,6 +66,7 @@ async def test_click_gets_the_page_that_an_anonymous_request_has_fetched(origin,
     [
         (b"/logout", ()),
         (b"/cart", ()),
+        (b"/film.mp4", ()),
         (b"/listed?delete=1", ()),
         (b"/listed", (b"Cookie: session=1",)),
         (b"/listed", (b"Authorization: Basic YTpi",)),
@@ -74,6 +76,26 @@ async def test_other_hovers_do_not_reach_the_origin(origin, edge, path, headers)
     assert (await edge.get(path, *HOVER, *headers)).status == 300
     await hover_over_last(edge, origin)
     assert [request.target for request in origin.requests] == [b"/last"]
+
+
+@pytest.mark.parametrize(
+    "header", [b"Accept: application/json", b"X-Requested-With: XMLHttpRequest"]
+)
+async def test_headers_of_a_hover_do_not_shape_the_shared_page(origin, edge, header):
+    await edge.get(b"/listed", *HOVER, header)
+    await wait_for(lambda: origin.requests)
+    name, _, value = header.partition(b": ")
+    assert origin.requests[0].get(name.lower()) != value
+
+
+async def test_hover_starts_no_fetch_once_the_prefetch_budget_is_spent(origin, edge):
+    scheduler = edge.prediction.scheduler
+    scheduler.sender.open_budget(b"http://site.test/").pay(1_000)
+    with mock.patch.object(scheduler, "consider", wraps=scheduler.consider) as consider:
+        await edge.get(b"/listed", *HOVER)
+        await wait_for(lambda: consider.called)
+    await edge.get(b"/listed", AGENT)
+    assert [request.get(b"neurocache-purpose") for request in origin.requests] == [None]
 
 
 async def test_page_that_clears_site_data_is_left_to_the_click(origin, edge):

@@ -12,20 +12,24 @@
 //! - `opened`, with the client's hash: a logged-in user has opened a page of a site with checks.
 //!   The cache key in the message is the one that an anonymous visitor has for that page.
 //!
-//! A third topic concerns anonymous visitors, and is no hint; see `notifyFirstView`.
+//! Two more topics concern anonymous visitors, and are no hints; see `notifyFirstView` and
+//! `notifyHover`.
 
 const std = @import("std");
+const browser_prefetch = @import("../../proxy/prediction/browser_prefetch.zig");
 const classification = @import("../../http/classification.zig");
 const content_type = @import("../../http/caching/content_type.zig");
 const python = @import("../messages/python.zig");
 const implicit_vary = @import("../../rules/implicit_vary.zig");
 const message_budgets = @import("../messages/message_budgets.zig");
 const prefetch_training_flags = @import("../../proxy/prediction/prefetch_training_flags.zig");
+const publishing = @import("../drivers/publishing.zig");
 const topics = @import("../messages/topics.zig");
 const Address = @import("../../net/remote_address.zig").Address;
 const Input = @import("../state/input.zig").Input;
 const Lines = @import("../../http/response_parser.zig").Lines;
 const Request = @import("../../http/request_semantics.zig").Request;
+const SiteFlag = @import("../../rules/site_table.zig").Flag;
 
 /// Notify Python if a response from an origin or a peer suggests that a logged-in user has edited
 /// the site, or shows that such a user has opened a page. Python can then check the site for
@@ -67,6 +71,16 @@ pub fn notifyFirstView(input: *const Input, status: u16, header_lines: []const u
     const is_crawler = prefetch_training_flags.classifyClient(request) == .bot;
     const view = topics.PageView{ .client_hash = hashClient(input), .is_crawler = is_crawler };
     notifyOfPage(input, .{ .first_view = view });
+}
+
+/// Notify Python that the node has declined a browser's prefetch of a page in the sitemap. The
+/// pointer is on its link, so Python may prefetch the page from the origin before the click.
+pub fn notifyHover(input: *const Input) void {
+    const request, const site = .{ &input.snapshot.request, input.snapshot.site };
+    if (site.flags & SiteFlag.speculation_rules == 0 or hasSession(input)) return;
+    if (!browser_prefetch.mayLoadAhead(request, site) or !publishing.isListed(input)) return;
+    if (!python.admit(input, &message_budgets.hovers)) return;
+    notifyOfPage(input, .{ .hover = .{ .client_hash = hashClient(input) } });
 }
 
 /// Whether a request seems to come from a logged-in user: it has credentials, a session cookie, or

@@ -53,9 +53,8 @@ pub fn speculationRules(site_id: u64) [3]Limit {
 pub const image_preloads = perNode("image preloads", 400, 400) ++
     perClient("image preloads", 2, 30);
 
-/// The rate limits on the fetches that declined prefetches start. Unlike a miss, such a fetch does
-/// not count toward its client's concurrent requests.
-pub const hover_fetches = perNode("hover fetches", 100, 200) ++ perClient("hover fetches", 1, 10);
+/// The rate limits on `hover` messages, which can each start a prefetch from the origin.
+pub const hovers = perNode("hovers", 100, 200) ++ perClient("hovers", 1, 10);
 
 /// Return the rate limits on `hint` messages, which notify Python that a logged-in user may have
 /// edited a site. Each site has its own limit, so that a flood on one site does not hide the edits

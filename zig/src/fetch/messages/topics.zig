@@ -66,6 +66,8 @@ pub const Message = union(enum) {
     opened: PageView,
     /// An anonymous client has viewed a public page that is not cached yet.
     first_view: PageView,
+    /// A browser's prefetch of a page in the sitemap was declined, and its click may follow.
+    hover: PageView,
     /// The origin has removed a cached file, to which cached pages may still refer.
     file_removed,
     /// Query: choose the pages that a browser should prefetch from a page.
@@ -293,7 +295,7 @@ pub const RuleFile = struct {
     /// The pages that the browser should prefetch when the pointer hovers over their link.
     linked: []const Reference,
     /// Further URLs for that rule, as JSON strings. They are in the sitemap and not cached, so a
-    /// hover starts their fetch.
+    /// hover is declined, and reported to Python.
     uncached: []const []const u8,
 };
 
