@@ -311,6 +311,8 @@ class Navigation:
         Args:
             is_shared: Whether that peer has seen several clients request the URL.
         """
+    def is_viewing(self, client: int, page: Url) -> bool:
+        """Whether this is a visitor's latest page. In overload, only a sample of views is known."""
     def estimate_links(self, client: int, page: Url, pages: NextPages) -> list[Candidate]:
         """Return the next pages that `page` links to and that may be uncached.
 

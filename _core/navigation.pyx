@@ -210,11 +210,14 @@ cdef class Navigation:
         known = [url for url in found if url is not None and url.is_page and url.host == page.host]
         return self.page_candidates.predict(known, with_inputs)
 
-    def estimate_links(self, uint64_t client, Url page not None, NextPages pages not None):
+    cpdef bint is_viewing(self, uint64_t client, Url page):
         cdef Session session = self.sessions.get(client)
-        if session is None or session.is_bot or session.page_step.id != page.id:
+        return session is not None and not session.is_bot and session.page_step.id == page.id
+
+    def estimate_links(self, uint64_t client, Url page not None, NextPages pages not None):
+        if not self.is_viewing(client, page):
             return []
-        pages.session = session
+        pages.session = self.sessions[client]
         return self.prefetch.estimate_links(page, pages)
 
     def pop_page_views(self):

@@ -1,9 +1,9 @@
 """Conversions between real time and the time of traffic that a test or benchmark replays faster.
 
 With `NEUROCACHE_TIME_SCALE=60`, a node's learning treats one real second as a minute of traffic.
-So do the origin budget, pace and routine interval of the background checks, and the age limit of a
-stale page. TTLs, timeouts, the reaction to an edit and the cluster keep real time. The variable is
-not a setting: without it, both times are equal.
+So do the origin budget, pace and routine interval of the background checks, the number of parallel
+prefetches, and the age limit of a stale page. TTLs, timeouts, the reaction to an edit and the
+cluster keep real time. The variable is not a setting: without it, both times are equal.
 """
 
 from __future__ import annotations

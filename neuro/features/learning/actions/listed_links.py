@@ -69,7 +69,7 @@ class ListedLinks:
         """
         documents = self._predictor.documents
         page = self._find_page(handle)
-        if page is None or self._predictor.loads.get_load(page.site).view_share < 1:
+        if page is None or not self._predictor.navigation.is_viewing(client, page):
             return
         if not self._freshness.may_lack_listed_pages(page.key):
             return

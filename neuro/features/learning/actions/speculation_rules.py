@@ -312,13 +312,14 @@ class SpeculationRules(Service):
         """Whether the node has the CPU time to compute which links of a page browsers prefetch.
 
         Under load, this is skipped for the first visitor of a page that was not cached, because
-        most such pages have no second visitor, unless a hover may save that visitor a miss.
+        most such pages have no second visitor. Short of overload, it is still done if a hover may
+        save that visitor a miss.
         """
         if load.level == Level.LOW or (page is not None and page.views > 0):
             return True
-        return load.view_share == 1 and (
-            self._cached.find_age_s(key) > NEW_PAGE_S or self._freshness.may_lack_listed_pages(key)
-        )
+        if load.level == Level.HIGH and self._freshness.may_lack_listed_pages(key):
+            return True
+        return load.view_share == 1 and self._cached.find_age_s(key) > NEW_PAGE_S
 
     def _read_page(self, page: Url | None, handle: int) -> Url | None:
         """Return the predictor's entry for the URL of a cached page, and start parsing its HTML for
