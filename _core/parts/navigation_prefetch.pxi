@@ -92,9 +92,10 @@ cdef class Calibration:
     cdef int expect(self, Session session, Url url, const Sample *sample, float p,
                     double now_s) except -1:
         """Offer an estimate for learning. High ones are preferred, since they cause fetches."""
-        cdef double room = 1 - session.sample_counts[self.is_for_links] / (
+        cdef double share = 1 - session.sample_counts[self.is_for_links] / (
             SESSION_SAMPLES_MIN + self.replay_count / <double>SESSION_SHARE)
-        cdef double share = room if self.is_for_links else p * room
+        if not self.is_for_links:
+            share *= p
         if self.end - self.first == SAMPLES_MAX or self.draw() >= share:
             return 0
         cdef uint64_t key = mix(session.client) + url.id

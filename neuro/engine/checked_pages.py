@@ -129,9 +129,9 @@ class CheckedPages:
         """Replace or remove what a site has published in its sitemap and its robots.txt."""
         calls.set_publication(self._engine, site_id, publication)
 
-    def find_listed(self, site_id: int, targets: list[bytes]) -> list[bool]:
+    def find_listed(self, site_id: int, targets: list[bytes]) -> tuple[bool, ...]:
         """Return for each request target whether it is a page in a site's sitemap."""
-        return calls.find_listed(self._engine, site_id, targets) or [False] * len(targets)
+        return calls.find_listed(self._engine, site_id, targets) or (False,) * len(targets)
 
     def is_outdated(self, key: bytes) -> bool:
         """Whether the response at a primary or variant key predates its cutoff."""

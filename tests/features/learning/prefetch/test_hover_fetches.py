@@ -20,7 +20,7 @@ path = ["/cart"]
 path = ["/bye"]
 set = {{ "Clear-Site-Data" = '"cookies"' }}
 """
-LISTED = (b"/listed", b"/last", b"/cart", b"/bye", b"/film.mp4")
+LISTED = (b"/listed", b"/last", b"/cart", b"/bye", b"/video.mp4")
 BURST = 10
 
 
@@ -43,7 +43,7 @@ async def hover_over_last(edge, origin):
 async def test_rules_name_only_the_uncached_links_that_are_public_pages_of_the_sitemap(
     origin, edge
 ):
-    links = (b"/logout", b"/cart", b"/bye", b"/film.mp4", b"/listed")
+    links = (b"/logout", b"/cart", b"/bye", b"/video.mp4", b"/listed")
     origin.gives(b"/start", b"".join(b'<a href="%b"></a>' % link for link in links), *PAGE)
     async with open_browser(edge, 1) as browser:
         await browser.client.get("/start")
@@ -66,7 +66,7 @@ async def test_click_gets_the_page_that_an_anonymous_request_has_fetched(origin,
     [
         (b"/logout", ()),
         (b"/cart", ()),
-        (b"/film.mp4", ()),
+        (b"/video.mp4", ()),
         (b"/listed?delete=1", ()),
         (b"/listed", (b"Cookie: session=1",)),
         (b"/listed", (b"Authorization: Basic YTpi",)),
