@@ -68,7 +68,7 @@ pub fn plan(miss: *Miss, scratch: *Scratch) Error!Plan {
         miss.loop().shared.purge_history.position();
     if (isSpeculative(&miss.input)) {
         if (!try serveSpeculative(miss, scratch)) {
-            hints.notifyHover(&miss.input);
+            if (publishing.isListed(&miss.input)) hints.notifyHover(&miss.input);
             try failure.reject(miss, scratch, .prefetch_declined);
         }
         return .handled;

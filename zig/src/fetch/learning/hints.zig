@@ -23,7 +23,6 @@ const python = @import("../messages/python.zig");
 const implicit_vary = @import("../../rules/implicit_vary.zig");
 const message_budgets = @import("../messages/message_budgets.zig");
 const prefetch_training_flags = @import("../../proxy/prediction/prefetch_training_flags.zig");
-const publishing = @import("../drivers/publishing.zig");
 const topics = @import("../messages/topics.zig");
 const Address = @import("../../net/remote_address.zig").Address;
 const Input = @import("../state/input.zig").Input;
@@ -78,7 +77,7 @@ pub fn notifyFirstView(input: *const Input, status: u16, header_lines: []const u
 pub fn notifyHover(input: *const Input) void {
     const request, const site = .{ &input.snapshot.request, input.snapshot.site };
     if (site.flags & SiteFlag.speculation_rules == 0 or hasSession(input)) return;
-    if (!browser_prefetch.mayLoadAhead(request, site) or !publishing.isListed(input)) return;
+    if (!browser_prefetch.mayLoadAhead(request, site)) return;
     if (!python.admit(input, &message_budgets.hovers)) return;
     notifyOfPage(input, .{ .hover = .{ .client_hash = hashClient(input) } });
 }
